@@ -4,9 +4,12 @@ Six tasks write into each book, so that there is always a mailbox to be worked o
 to be in its book in the end, and no two turns of one book may overlap.
 """
 
+from math import ceil, log2
+
 import anyio
 import pytest
 
+from orbit_net.testing import virtual_time
 from support.leased import LEASE, Shelf, Writers, book_on, leased, stand_still
 
 pytestmark = pytest.mark.anyio
@@ -64,3 +67,15 @@ async def test_a_process_paused_beyond_its_lease():
             await anyio.sleep(1.5 * LEASE)
 
     assert await write_through(trouble, {**dict.fromkeys(ALL, 600), "n1": LEASE}) == (0, [])
+
+
+async def test_a_pause_across_a_power_of_two():
+    """Beyond it the time is half as precise, and timers come due all the same; the clock is the machine's uptime."""
+    async with virtual_time():
+        now = anyio.current_time()
+        await anyio.sleep(2 ** ceil(log2(now + 2 * LEASE)) - LEASE - now)
+        stand_still(1.5 * LEASE)
+        began = anyio.current_time()
+        for _ in range(20):
+            await anyio.sleep(0.1)
+        assert anyio.current_time() - began == pytest.approx(2)

@@ -26,8 +26,7 @@ def stand_still(seconds):
     token = anyio.lowlevel.current_token()
     loop = getattr(token, "native_token", token)
     if hasattr(loop, "call_soon_threadsafe"):
-        before = loop.time
-        loop.time = lambda: before() + seconds
+        loop.time.advance(seconds)
     else:
         sys.modules["trio"].lowlevel.current_clock().jump(seconds)
 
