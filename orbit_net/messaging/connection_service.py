@@ -119,13 +119,13 @@ class OrbitConnectionService(ConnectionServiceBase):
             limit=self._max_in_flight,
             max_message=self._max_message,
         )
-        self._sessions[session] = None
         if ends_with_server:
             stream.on_drain(session.finish)
         # A peer that opens first and sends later waits for the headers before its first message: tonic's clients do.
         await stream.send_initial_metadata(metadata=None if stream.headers_sent else {DRAINED: INTRODUCES})
         if self._finishing:
             session.finish()
+        self._sessions[session] = None
         try:
             await session.run()
             # Only now: a connection that is closed under the stream has trailers too, and they must not say that what
@@ -137,7 +137,8 @@ class OrbitConnectionService(ConnectionServiceBase):
     def finish(self) -> None:
         """Have every stream, and those still to come, end once what was read is answered. Does not wait.
 
-        What a peer has sent and this node has not read was not carried out; the peer is told so by a trailer.
+        What a peer sends from now on is not carried out: it is refused while answers are owed, and of the rest, which
+        is not read, a trailer says so.
         """
         self._finishing = True
         for session in list(self._sessions):

@@ -80,6 +80,7 @@ class Session:
         self._room = LoneSignal()
         self._reading: anyio.CancelScope | None = None
         self._now = home().clock
+        self._finishing = False
         self._ended = False
         self._unpaid = 0
         self.introduced = False
@@ -123,7 +124,15 @@ class Session:
                 keeper.let_go()
 
     def finish(self) -> None:
-        """Read nothing more, and end when everything read is answered. Does not wait."""
+        """Take no further invocation, and end when those that were taken are answered. Does not wait."""
+        self._finishing = True
+        self._stop_reading_if_answered()
+
+    def _stop_reading_if_answered(self) -> None:
+        # An answer may wait for what is behind its question in the stream: an invocation that was sent on comes round
+        # again, or is withdrawn. So that is read, and refused; but a peer without a name would not ask again.
+        if self.introduced and self._unanswered > len(self._answers):
+            return
         self._ended = True
         # It is cancelled between two messages: to receive one is cancelled without a loss.
         if self._reading is not None:
@@ -156,6 +165,8 @@ class Session:
         received.source = message.source
         if isinstance(message.content, Invocation):
             objection = self._speaker.admit(received, message.content, wire.client)
+            if objection is None and self._finishing:
+                objection = Failure(f"the node {self._node_id} is leaving")
             if objection is not None:
                 received.answer(objection)
                 return
@@ -241,9 +252,11 @@ class Session:
         self._unanswered -= 1
         if self._unanswered < self._limit:
             self._room.set()
+        if self._finishing:
+            self._stop_reading_if_answered()
         if self._ended:
             self._work.set()
 
     def __repr__(self) -> str:
-        state = "over" if self.over else "ending" if self._ended else "open"
+        state = "over" if self.over else "ending" if self._finishing or self._ended else "open"
         return f"<Session {state}, {self._unanswered} unanswered>"
