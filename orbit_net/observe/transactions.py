@@ -17,7 +17,7 @@ class TransactionPhase(Occurrence):
     ``recover`` when it goes on after a restart; a ``participant`` of ``vote``, ``commit`` and ``abort`` for each of its
     actors, and of ``recover`` when it is in doubt after a restart. ``outcome`` says how: ``yes`` or ``no`` of a vote,
     the state otherwise, as ``committed``. ``participants`` are the actors that it is about. ``seconds`` are those since
-    the transaction has begun, by the clocks of its nodes.
+    the transaction has begun, by the clocks of its nodes. Each step is told once, however often it is ordered.
 
     What is appended to the ``fields`` of ``begin``, pairs of ASCII text such as ``("traceparent", "00-…")``, all later
     events of the transaction have, on whatever node, also after a restart: at most 16, of 4,096 characters together.

@@ -28,7 +28,7 @@ from orbit_net.transactions.core.messages import (
 from orbit_net.transactions.core.participant import ParticipantCore
 from orbit_net.transactions.core_driver import CoreDriver
 from orbit_net.transactions.log import MemoryVoteLog
-from orbit_net.transactions.replies import Replies, tell_decision, tell_doubts
+from orbit_net.transactions.replies import Replies, observed_answer, tell_doubts, tell_unasked
 from orbit_net.transactions.transaction_id import as_text
 from orbit_net.transactions.transport import coordinator_of
 
@@ -178,7 +178,8 @@ class DurableParticipants(Openable):
         the log fails or this is closed before. Raises :class:`StorageError` when the log has failed already.
         """
         self._check()
-        reply, identity = self._calls.add(take, self.node_id, actor, order), order.transaction_id
+        reply, identity = self._calls.add(take), order.transaction_id
+        answer = observed_answer(self._core, actor, order, reply.tell)
         now = anyio.current_time() if now is None else now  # which many orders of one frame share
         if isinstance(order, Prepare):
             step = self._core.prepare(actor, identity, order.operations, now)
@@ -190,7 +191,7 @@ class DurableParticipants(Openable):
             step = self._core.commit(actor, identity, now)
         else:
             step = self._core.abort(actor, identity, order.reason, now)
-        self._driver.reply(step, reply.tell)
+        self._driver.reply(step, answer)
         return reply
 
     async def prepare(
@@ -276,10 +277,9 @@ class DurableParticipants(Openable):
     def _send(self, outgoing: Outgoing) -> None:
         """Send to a coordinator, unless the same is on its way; a vote goes to who waits for it, if somebody does."""
         message, node = outgoing.message, outgoing.node
+        tell_unasked(self._core, message)
         if isinstance(message, Vote) and self._calls.give_turn(message):
             return
-        if isinstance(message, Acknowledge):  # of what nobody had to order: it was learnt by asking, or of an operator
-            tell_decision(self.node_id, message, self._core)
         # A question is of a transaction, an acknowledgement of one actor in it: two actors of one transaction have two.
         key = (type(message), message.transaction_id, getattr(message, "participant", None))
         if self._sender is None or node is None or self._driver.under_way >= _AT_A_TIME:

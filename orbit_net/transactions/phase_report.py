@@ -9,17 +9,20 @@ from typing import TYPE_CHECKING
 from orbit_net.model import context_of
 from orbit_net.observe.topics import observed
 from orbit_net.observe.transactions import TransactionPhase
-from orbit_net.transactions.core.messages import Acknowledge, Commit, Vote
+from orbit_net.transactions.core.history import Standing
+from orbit_net.transactions.core.messages import Acknowledge, Commit, Prepare, Vote
+from orbit_net.transactions.transaction_id import as_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.transactions.core.messages import Abort, Prepare, TransactionMessage
+    from orbit_net.transactions.core.messages import Abort, TransactionMessage
+    from orbit_net.transactions.core.participant import ParticipantCore
     from orbit_net.transactions.core.transaction import Transaction
     from orbit_net.transactions.transaction_id import TransactionId
 
-__all__ = ["tell_begin", "tell_phase", "telling"]
+__all__ = ["tell_begin", "tell_phase", "tell_step", "telling"]
 
 
 def tell_phase(
@@ -48,21 +51,34 @@ def tell_begin(transaction: Transaction, node: NodeId) -> TransactionId:
     return transaction.id
 
 
+def tell_step(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
+    """Tell of the step that a participant's vote or acknowledgement stands for; ``phase`` is what was ordered."""
+    if isinstance(message, Vote):
+        phase, outcome = "vote", message.vote.kind.name.lower()
+    elif isinstance(message, Acknowledge):
+        standing = core.standing(message.participant, message.transaction_id)
+        phase = phase or ("commit" if standing is Standing.COMMITTED else "abort")
+        outcome = "done" if message.success else "refused"
+    else:
+        return
+    tell_phase("participant", phase, message.transaction_id, core.node, (message.participant,), outcome)
+
+
 def telling(
-    node: NodeId,
+    core: ParticipantCore,
     actor: AddressableReference,
     order: Prepare | Commit | Abort,
     take: Callable[[TransactionMessage | None], None],
-) -> Callable[[TransactionMessage | None], None]:
-    """Return what takes the answer of an actor to ``order``, tells of it, and hands it to ``take``."""
+) -> Callable[[TransactionMessage], None]:
+    """Return what takes the answer of an actor to ``order``, tells of it unless it is a repetition, and hands it on."""
+    # A coordinator repeats what is not answered soon, and a copy may be late: a yes that was told anew after the commit
+    # would leave the actor in doubt for good, to those who count.
+    standing = core.standing(as_text(actor), order.transaction_id)
+    new = standing is Standing.UNKNOWN or (standing is Standing.PREPARED and not isinstance(order, Prepare))
 
-    def told(answer: TransactionMessage | None) -> None:
-        identity = order.transaction_id
-        if isinstance(answer, Vote):
-            tell_phase("participant", "vote", identity, node, (actor,), answer.vote.kind.name.lower())
-        elif isinstance(answer, Acknowledge):
-            phase = "commit" if isinstance(order, Commit) else "abort"
-            tell_phase("participant", phase, identity, node, (actor,), "done" if answer.success else "refused")
+    def told(answer: TransactionMessage) -> None:
+        if new or (isinstance(answer, Acknowledge) and not answer.success):
+            tell_step(core, answer, "commit" if isinstance(order, Commit) else "abort")
         take(answer)
 
     return told

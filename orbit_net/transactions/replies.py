@@ -10,14 +10,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionMessage, Vote
+    from orbit_net.transactions.core.messages import Abort, Commit, Prepare, TransactionMessage, Vote
     from orbit_net.transactions.core.participant import ParticipantCore
     from orbit_net.transactions.core.records import Voted
     from orbit_net.transactions.transaction_id import TransactionId
 
     Take: TypeAlias = Callable[[TransactionMessage | None], None]
 
-__all__ = ["Replies", "Reply", "tell_decision", "tell_doubts"]
+__all__ = ["Replies", "Reply", "observed_answer", "tell_doubts", "tell_unasked"]
 
 
 class Reply:
@@ -61,12 +61,8 @@ class Replies:
     def __iter__(self) -> Iterator[Reply]:
         return iter(self._open)
 
-    def add(self, take: Take, node: NodeId, actor: AddressableReference, order: Prepare | Commit | Abort) -> Reply:
-        """Have ``take`` called once, with the answer of an ``actor`` of this ``node`` to an order, or None."""
-        if observed.transactions is not None:
-            from orbit_net.transactions.phase_report import telling  # noqa: PLC0415 - few observe
-
-            take = telling(node, actor, order, take)
+    def add(self, take: Take) -> Reply:
+        """Have ``take`` called once, with the answer to an order, or None."""
         return Reply(self._open, take)
 
     def wait_turn(self, transaction_id: TransactionId, actor: AddressableReference, reply: Reply) -> None:
@@ -99,12 +95,20 @@ def tell_doubts(node: NodeId, votes: Iterable[Voted]) -> None:
             tell_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
 
 
-def tell_decision(node: NodeId, answer: Acknowledge, core: ParticipantCore) -> None:
-    """Tell observers how a transaction has ended for an actor that nobody has ordered to end it."""
-    if observed.transactions is not None:
-        from orbit_net.transactions.phase_report import tell_phase  # noqa: PLC0415 - few observe
+def observed_answer(
+    core: ParticipantCore, actor: AddressableReference, order: Prepare | Commit | Abort, take: Take
+) -> Callable[[TransactionMessage], None]:
+    """Return what hands the answer to ``take``, and tells observers of it; asked before the order is carried out."""
+    if observed.transactions is None:
+        return take
+    from orbit_net.transactions.phase_report import telling  # noqa: PLC0415 - few observe
 
-        identity, actor = answer.transaction_id, answer.participant
-        state = core.status(actor, identity)
-        phase = "commit" if state is not None and state.kind.commits else "abort"
-        tell_phase("participant", phase, identity, node, (actor,), "done")
+    return telling(core, actor, order, take)
+
+
+def tell_unasked(core: ParticipantCore, message: TransactionMessage) -> None:
+    """Tell observers of a vote that has had its turn, or of a decision that was learnt by asking, or of an operator."""
+    if observed.transactions is not None:
+        from orbit_net.transactions.phase_report import tell_step  # noqa: PLC0415 - few observe
+
+        tell_step(core, message)
