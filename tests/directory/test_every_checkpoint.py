@@ -35,7 +35,7 @@ async def test_questions():
             await until(lambda: len(first.nodes) == len(second.nodes) == 2)
 
             async def place(knife):
-                reference = actor(f"place-{knife.ticks}")
+                reference = actor(f"place-{knife.number}")
                 await knife(first.resolve_addressable, reference)
                 owner = await second.resolve_addressable(reference)
                 assert await first.resolve_addressable(reference) == owner
@@ -43,7 +43,7 @@ async def test_questions():
             await at_every_checkpoint(place, stride=1.1)
 
             async def release(knife):
-                reference = actor(f"release-{knife.ticks}")
+                reference = actor(f"release-{knife.number}")
                 owner = await first.resolve_addressable(reference)
                 holder = first if owner == NodeId("n1") else second
                 await knife(holder.release, reference)
@@ -66,7 +66,7 @@ async def test_membership():
         async with EtcdNodeResolver([server.endpoint], settings=STEADY) as onlooker:
 
             async def join(knife):
-                name = f"j{knife.ticks}"
+                name = f"j{knife.number}"
                 async with EtcdNodeResolver([server.endpoint], settings=STEADY) as resolver:
                     await knife(resolver.join, info(name))
                     if knife.cut and resolver.node is None:
@@ -77,7 +77,7 @@ async def test_membership():
             await at_every_checkpoint(join, stride=1.1)
 
             async def drain(knife):
-                name = f"d{knife.ticks}"
+                name = f"d{knife.number}"
                 async with EtcdNodeResolver([server.endpoint], node=info(name), settings=STEADY) as resolver:
                     await knife(resolver.set_status, NodeStatus.DRAINING)
                     await resolver.set_status(NodeStatus.DRAINING)

@@ -6,13 +6,18 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 MOST = 300
+_numbers = count()
 
 
 class Knife:
-    """Cancels what it is given after a number of scheduling steps; ``cut`` tells whether that came in time."""
+    """Cancels what it is given after a number of scheduling steps; ``cut`` tells whether that came in time.
+
+    ``number`` is that of no other knife, though it may be the second with its ``ticks``: a name for what must be new.
+    """
 
     def __init__(self, ticks):
         self.ticks = ticks
+        self.number = next(_numbers)
         self.cut = False
         self.used = False
 
@@ -51,7 +56,7 @@ async def at_every_checkpoint(scenario, *, least=1, most=MOST, stride=1.0):
     ticks = -1
     for _ in count():
         ticks = max(ticks + 1, int(ticks * stride))
-        for _ in range(5 if stride > 1 and ticks < least else 1):
+        for _ in range(20 if stride > 1 and ticks < least else 1):
             knife = Knife(ticks)
             await scenario(knife)
             assert knife.used
