@@ -30,7 +30,7 @@ NODE := tests/interop/node
 TONIC := tests/interop/tonic
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic cargo
 
-.PHONY: help gen demo test flaky stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
+.PHONY: help gen demo test flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -49,6 +49,10 @@ test: .venv/installed ## run all tests but stress and interop, and the unit suit
 flaky: RUNS = 3
 flaky: .venv/installed ## repeat the suite while the machine is busy and processes are stopped at random: RUNS=n SEED=n
 	$(BIN)/python scripts/flaky $(RUNS) --seed $(SEED) --keep .flaky
+
+stalls: .venv/installed ## repeat each async test with clocks that jump while its timers are short: SEED=n TESTS=path
+	$(BIN)/pytest -n $(JOBS) --dist worksteal --ignore=tests/interop -m 'not stress' -p support.stalls \
+		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
 # What is measured in CPU seconds runs alone: a second worker beside it makes the same work dearer.
 stress: .venv/installed ## flood, overload and kill what can be; measure costs that must not grow

@@ -1,0 +1,123 @@
+"""A plugin of pytest that repeats each async test while its process seems to stand still now and then: ``make stalls``.
+
+A process that is stopped at random is seldom stopped in the few milliseconds in which it matters to a test. Here a test
+runs once as it is, and the turns of its loop are noted in which a timer is due within a stall. Then it runs again, and
+in some of those turns all clocks jump. What fails so has a verdict that hangs on real time being short, or has found a
+race. Virtual time does not jump, and neither does that of other processes.
+"""
+
+import asyncio
+import threading
+import time
+from random import Random
+
+from _pytest.runner import runtestprotocol
+from trio._core import _run as trio_run
+
+STALL = 1.1
+"""Seconds: a little more than ``make flaky`` stops a process for."""
+STALLS = 3
+"""In one run of a test."""
+REPEATS = 6
+"""Of a test at the most; fewer of one that takes long, and one at least."""
+BUDGET = 1.0
+"""Seconds for the repeats of a test."""
+POLL = 0.002
+"""Seconds: a timer that is due sooner is that of somebody who polls."""
+NEAREST = 12
+"""Timers at the top of a loop's heap that are looked at."""
+
+
+class Clocks:
+    """How far the clocks are ahead, and the turns of the test that runs."""
+
+    def __init__(self):
+        self.real = time.monotonic
+        self.ahead = 0.0
+        self.begin(())
+
+    def begin(self, stalls):
+        """Count anew, and jump in the turns ``stalls``. The wall clock is again that of other processes."""
+        self.stalls, self.turns, self.exposed, self.wall_ahead = stalls, 0, [], 0.0
+
+    def turn(self, now, deadlines):
+        """Take notice of a turn of a loop in real time; those of other threads would count by chance."""
+        if threading.current_thread() is not threading.main_thread():
+            return
+        self.turns += 1
+        if self.turns in self.stalls:
+            self.ahead += STALL
+            self.wall_ahead += STALL
+        for deadline in deadlines:
+            if POLL < deadline - now < STALL:
+                self.exposed.append(self.turns)
+                break
+
+    def install(self):
+        """Stand between the clocks and all that is imported from now on, and in the turns of both loops."""
+        counter, wall = time.perf_counter, time.time
+        time.monotonic = lambda: self.real() + self.ahead
+        time.perf_counter = trio_run.perf_counter = lambda: counter() + self.ahead
+        time.time = lambda: wall() + self.wall_ahead
+        run_once, next_deadline = asyncio.BaseEventLoop._run_once, trio_run.Deadlines.next_deadline
+
+        def turn_of_asyncio(loop):
+            if not hasattr(loop.time, "advance"):
+                self.turn(loop.time(), [timer._when for timer in loop._scheduled[:NEAREST] if not timer._cancelled])
+            run_once(loop)
+
+        def turn_of_trio(deadlines):
+            clock = trio_run.GLOBAL_RUN_CONTEXT.runner.clock
+            if getattr(clock, "rate", 1):
+                near = [when for when, _, scope in deadlines._heap[:NEAREST] if when == scope._registered_deadline]
+                self.turn(clock.current_time(), near)
+            return next_deadline(deadlines)
+
+        asyncio.BaseEventLoop._run_once, trio_run.Deadlines.next_deadline = turn_of_asyncio, turn_of_trio
+
+
+clocks = Clocks()
+clocks.install()  # before orbit_net is imported, as a plugin of pytest too
+
+
+def pytest_addoption(parser):
+    """Add ``--stall-seed``."""
+    parser.addoption("--stall-seed", default="1", help="chooses the turns in which the clocks jump")
+
+
+def pytest_report_header(config):
+    """Print the seed."""
+    return f"stalls of {STALL} s, seed {config.getoption('stall_seed')}"
+
+
+def pytest_collection_modifyitems(items):
+    """Keep the async tests, but for those that hypothesis repeats."""
+    items[:] = [item for item in items if "anyio_backend" in item.fixturenames and not hasattr(item.obj, "hypothesis")]
+
+
+def plans(exposed, took, random):
+    """Return the turns of the stalls for each repeat: all of them together are spread evenly over ``exposed``."""
+    repeats = min(len(exposed), REPEATS, max(1, int(BUDGET / took)))
+    count = repeats * STALLS
+    turns = [exposed[int((number + random.random()) * len(exposed) / count)] for number in range(count)]
+    return [sorted({*turns[repeat::repeats]}) for repeat in range(repeats)]
+
+
+def pytest_runtest_protocol(item, nextitem):
+    """Run a test as it is, then with stalls until it fails; report the last run."""
+    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+    clocks.begin(())
+    began = clocks.real()
+    reports = runtestprotocol(item, nextitem=nextitem, log=False)
+    random = Random(item.config.getoption("stall_seed") + item.nodeid)
+    for stalls in plans(clocks.exposed, clocks.real() - began, random):
+        if not all(report.passed for report in reports):
+            break
+        clocks.begin(stalls)
+        reports = runtestprotocol(item, nextitem=nextitem, log=False)
+    for report in reports:
+        if report.failed:
+            report.sections.append(("stalls", f"in the turns {list(clocks.stalls)} of {clocks.turns}"))
+        item.ihook.pytest_runtest_logreport(report=report)
+    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+    return True

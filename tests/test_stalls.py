@@ -1,0 +1,57 @@
+"""``make stalls`` finds the tests that hang on real time being short, and no others."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.patience import HANG
+
+pytestmark = pytest.mark.once
+
+TESTS = """
+import anyio
+import pytest
+
+from support.settle import turns
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture(params=["asyncio", "trio"])
+def anyio_backend(request):
+    return request.param
+
+
+async def test_hurried():
+    with anyio.fail_after(1):
+        await turns(50)
+
+
+async def test_hurried_in_virtual_time(virtual_time):
+    await test_hurried()
+
+
+async def test_patient():
+    with anyio.fail_after(60):
+        await anyio.sleep(0.05)
+"""
+
+
+def test_who_is_in_a_hurry_is_found(tmp_path):
+    """On both loops, and it is said in which turns the clocks have jumped."""
+    (tmp_path / "test_three.py").write_text(TESTS, "utf-8")
+    plugins = ["-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio"]
+    env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parent)}
+    env.pop("PYTEST_ADDOPTS", None)
+    command = [sys.executable, "-m", "pytest", *plugins]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False, env=env)
+    assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
+        "test_hurried[asyncio]",
+        "test_hurried[trio]",
+    ], done.stdout + done.stderr
+    assert "2 failed, 4 passed" in done.stdout
+    assert done.stdout.count("in the turns [") == 2
