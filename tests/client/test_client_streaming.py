@@ -10,12 +10,12 @@ from orbit_net.client import Channel, HedgingPolicy, MethodConfig, ServiceConfig
 from orbit_net.errors import RpcError
 from orbit_net.server import current_call
 from orbit_net.status import Status
-from orbit_net.testing import virtual_time
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
 
-pytestmark = pytest.mark.anyio
+# An iterator has a second to close, which a machine that stands still would use up.
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
 
 class Early(Echo):
@@ -115,7 +115,7 @@ async def test_the_deadline_and_the_caller_end_the_call(kind):
         async def sum(self, requests):
             await anyio.sleep_forever()
 
-    async with virtual_time(), in_memory(Silent()) as (server, channel, stub):
+    async with in_memory(Silent()) as (server, channel, stub):
         requests = Requests()
         with pytest.raises(RpcError) as raised:
             await stub.sum(getattr(requests, kind)(), timeout=0.05)

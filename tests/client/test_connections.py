@@ -204,6 +204,7 @@ async def test_idle_after_the_backoff():
         (b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\0\0", "setting: Setting 5 has invalid value 0"),
     ],
 )
+@pytest.mark.usefixtures("virtual_time")
 async def test_servers_that_speak_something_else(answer, text):
     """UNAVAILABLE, with what the server does speak in the text, and what it was connected to."""
 

@@ -107,6 +107,7 @@ async def test_resets(code, status):
         assert error.message.startswith("the peer reset the call with ")
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_cancel_near_our_deadline_is_the_deadline():
     """A server that enforces the deadline may be a moment ahead: its CANCEL is DEADLINE_EXCEEDED."""
     error = await error_of(lambda peer, stream_id: (peer.reset(stream_id, 8),), timeout=0.05)

@@ -357,6 +357,7 @@ async def test_a_server_that_goes_while_it_accepts():
         assert channel.state is Connectivity.READY
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_server_that_always_goes():
     """GOAWAY without end is a failure, with the usual backoff: the call is refused."""
     made = []

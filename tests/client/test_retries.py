@@ -558,6 +558,7 @@ async def test_wait_for_ready():
 
 
 @pytest.mark.parametrize(("timeout", "expected"), [(None, 5), (1.0, 1), (60.0, 5)])
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_timeout_of_the_config(timeout, expected):
     """The earlier of the call's and the config's deadline is sent."""
     left = []

@@ -196,6 +196,7 @@ async def test_a_peer_that_is_down_is_tried_until_the_time_is_up():
         assert values == [1]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_what_may_have_run_is_not_called_undone():
     """An idempotent invocation ran, its answer was lost, and the peer is down when it is to be asked again."""
     async with cluster("n1", "c1") as ([_node, caller], wires):
@@ -214,6 +215,7 @@ async def test_what_may_have_run_is_not_called_undone():
 
 
 @pytest.mark.parametrize("remote", [False, True])
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_invocation_ends_by_its_timeout(remote):
     """The caller gets OrbitTimeout, the method runs on, and the next invocation is answered."""
     async with cluster("n1", "c1") as ([node, caller], _):

@@ -248,6 +248,7 @@ async def test_what_came_instead_of_settings_tells_more(monkeypatch):
     await theirs.aclose()
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_reader_may_know_better_why_writing_failed(monkeypatch):
     """What the peer said before it left is the reason, not that nothing can be written any more."""
     ours, theirs = memory_pair()

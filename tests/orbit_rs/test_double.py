@@ -160,7 +160,8 @@ async def test_its_client_waits_out_its_patience():
     """Without an answer that it knows there is a timeout."""
     async with Server([Confused(late=False)]) as server:
         [target] = await server.listen("127.0.0.1:0")
-        async with Channel(target) as channel, OrbitRsClient(channel, patience=0.5) as client:
+        async with Channel(target) as channel, OrbitRsClient(channel) as client:
+            client.patience = 0.1  # only now: to open the stream takes what it takes
             with pytest.raises(TimeoutError):
                 await client.invoke("Counter", "one", "add")
 

@@ -16,7 +16,7 @@ from support.patience import HANG
 
 FAST = TransactionConfig(timeout=5.0, completion_timeout=5.0, resend_initial=0.02, resend_max=0.2)
 CURIOUS = ParticipantConfig(ask_initial=0.02, ask_max=0.2)
-TRANSPORT = TransportConfig(retry_backoff_initial=0.002, connect_timeout=1.0)
+TRANSPORT = TransportConfig(retry_backoff_initial=0.002, connect_timeout=HANG)
 
 
 class BankAccount:

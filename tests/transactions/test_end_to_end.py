@@ -393,6 +393,7 @@ async def test_a_participant_that_votes_without_its_state():
             await node.coordinator.snapshot([account("a")])
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_who_cannot_be_read():
     """An error says so, and the transaction can go on without."""
     async with bank("a") as cluster:
@@ -404,6 +405,7 @@ async def test_who_cannot_be_read():
         assert transaction.state.kind.commits
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_attempts_end_with_what_no_other_would_change():
     """A refusal, an error of the block, time that is up, an attempt that was not made."""
     async with bank("a", "b") as cluster:

@@ -85,13 +85,14 @@ async def dialled(call, *, balancing=None, **behaviours):
 
 
 @pytest.mark.parametrize("behaviour", ["hangs", "mute"])
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_address_that_does_not_answer(behaviour):
     """After 250 ms the next address is tried beside it, and wins: also against a host that accepts and says nothing."""
 
     async def call(dial, channel, stub):
         assert await stub.unary(b"x") == b"x"
         assert dial.order == ["10.0.0.1", "10.0.0.2"]
-        assert 0.2 <= dial.times[1] - dial.times[0] < 2
+        assert dial.times[1] - dial.times[0] == pytest.approx(0.25)
         if behaviour == "hangs":
             assert dial.cancelled == ["10.0.0.1"]
         [subchannel] = channel.transport.subchannels
@@ -101,13 +102,14 @@ async def test_an_address_that_does_not_answer(behaviour):
     await dialled(call, a=behaviour)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_address_that_refuses():
     """The next one is tried at once, not after the delay."""
 
     async def call(dial, channel, stub):
         assert await stub.unary(b"x") == b"x"
         assert dial.order == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-        assert dial.times[2] - dial.times[0] < 2 - 0.01
+        assert dial.times[2] == dial.times[0]
 
     await dialled(call, balancing=PickFirst(attempt_delay=2.0), a="refuses", b="refuses")
 

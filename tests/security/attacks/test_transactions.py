@@ -46,7 +46,7 @@ from support.settle import turns, until
 from support.txnet import CURIOUS, account, bank, transfer
 from support.yardstick import cheap
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.usefixtures("virtual_time")]
 
 QUIET = ParticipantConfig(ask_initial=HANG, ask_max=HANG)
 """Participants in doubt wait to be told."""

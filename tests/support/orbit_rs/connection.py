@@ -104,7 +104,7 @@ class OrbitRsClient:
 
     def __init__(self, channel, *, patience=30.0):
         self._stub = ConnectionServiceStub(channel)
-        self._patience = patience
+        self.patience = patience
         self._ids = count(1)
         self.ignored = []
 
@@ -112,7 +112,7 @@ class OrbitRsClient:
         self._call = self._stub.open_stream()
         self._stream = await self._call.__aenter__()
         try:
-            with anyio.fail_after(self._patience):
+            with anyio.fail_after(self.patience):
                 await self._stream.send_request()
                 await self._stream.recv_initial_metadata()
         except BaseException as error:
@@ -131,7 +131,7 @@ class OrbitRsClient:
         """Return the value; raises :class:`OrbitRsRefusal`, and TimeoutError after its patience."""
         number = next(self._ids)
         await self._stream.send_message(_question(number, actor_type, key, method, dynamic(values)))
-        with anyio.fail_after(self._patience):
+        with anyio.fail_after(self.patience):
             while (message := await self._stream.recv_message()) is not None:
                 content = message.content
                 if message.message_id == number and content is not None:
