@@ -84,23 +84,24 @@ class OperatorService(OperatorServiceBase):
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""
         self._check(changes=False)
-        found = self._doubtful()
+        now = time.time()  # once: ages that are of different moments would be out of order
+        found = self._doubtful(now)
         if not request.in_doubt:
-            found += self._coordinated()
+            found += self._coordinated(now)
         found.sort(key=lambda one: -one.age)
         most = min(request.limit or _MOST, _MOST)
         return ListTransactionsResponse(transactions=found[:most], more=len(found) > most)
 
-    def _doubtful(self) -> list[OpenTransactionReport]:
+    def _doubtful(self, now: float) -> list[OpenTransactionReport]:
         participants = self._parts.transactions.participants
         return [
-            _open(identity, "participant", "in doubt", (actor.reference for actor in participants.knowing(identity)))
+            _open(identity, "participant", "in doubt", (one.reference for one in participants.knowing(identity)), now)
             for identity in participants.doubtful
         ]
 
-    def _coordinated(self) -> list[OpenTransactionReport]:
+    def _coordinated(self, now: float) -> list[OpenTransactionReport]:
         return [
-            _open(transaction.id, "coordinator", transaction.phase.value, transaction.participants.values())
+            _open(transaction.id, "coordinator", transaction.phase.value, transaction.participants.values(), now)
             for transaction in self._parts.transactions.coordinator.unfinished
         ]
 
@@ -130,14 +131,14 @@ class OperatorService(OperatorServiceBase):
 
 
 def _open(
-    identity: TransactionId, role: str, phase: str, actors: Iterable[AddressableReference]
+    identity: TransactionId, role: str, phase: str, actors: Iterable[AddressableReference], now: float
 ) -> OpenTransactionReport:
     return OpenTransactionReport(
         transaction_id=identity.id,
         coordinator=identity.coordinator.key,
         role=role,
         phase=phase,
-        age=max(0.0, time.time() - identity.created_at / 1_000),
+        age=max(0.0, now - identity.created_at / 1_000),
         actors=[f"{actor.addressable_type}/{actor.key}" for actor in actors],
     )
 

@@ -4,8 +4,11 @@ import logging
 import os
 import signal
 import sys
+import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from itertools import count
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -242,7 +245,10 @@ async def test_a_transaction_under_way():
 
 
 async def test_the_oldest_first(monkeypatch):
-    """As many as are asked for, and whether there are more."""
+    """As many as are asked for, and whether there are more; however much time passes while the list is made."""
+    seconds = count(1_000)
+    clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
+    monkeypatch.setattr("orbit_net.node.operator_service.time", clocks)
     node = OrbitNode(config())
     node.take_part("Purse", Purse())
     async with operated(node) as operator:
