@@ -136,7 +136,7 @@ async def test_a_timer_that_is_only_a_little_earlier_is_on_time(early, jumping):
     jumping.add(when - early, Target(fired, "earlier", lambda: fired.append(anyio.current_time())))
     await turns(5)
     assert jumping._sleeping_until == when - early
-    await until(lambda: "earlier" in fired)
+    await anyio.sleep_until(when + 1)
     assert fired[0] == "earlier"
     assert fired[1] >= when - early
 

@@ -8,7 +8,7 @@ import zlib
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 import anyio
 import pytest
@@ -220,12 +220,18 @@ BOMBS = {
 """Arguments that are some KB on the wire, and up to a hundred times as much as their text when they are read."""
 
 
+@cache
+def bombs_of(shape):
+    """Return twelve invocations with such arguments: to compress them takes longer than any attack with them."""
+    return [compressed(invocation(number, f"k{number}", "wait", BOMBS[shape]), gzip) for number in range(12)]
+
+
 @SECURED
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 @pytest.mark.parametrize("shape", BOMBS)
 async def test_small_messages_that_grow(secured, what, shape):
     """Twelve of them wait for actors that take their time, or would: others are served meanwhile."""
-    bombs = [compressed(invocation(number, f"k{number}", "wait", BOMBS[shape]), gzip) for number in range(12)]
+    bombs = bombs_of(shape)
     assert len(bombs[0]) < 45_000
     settings = ChannelSettings(compression="gzip")
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
