@@ -412,6 +412,7 @@ class Resetting:
 
 
 @pytest.mark.parametrize("words", [(b"\x15\x03\x03\x00\x02\x02\x0a",), (b"\x15", b"\x03\x03")])
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_alert_before_a_reset(words):
     """What a server said before it reset the connection is what the call's error says, not that writing failed."""
 

@@ -449,6 +449,7 @@ async def test_9_close_fails_calls_in_flight():
 
 
 @pytest.mark.parametrize("how", ["cancel", "leave", "scope", "deadline"])
+@pytest.mark.usefixtures("virtual_time")
 async def test_10_client_resets_with_cancel(how):
     """A call that the client gives up, in whichever way, is reset with CANCEL."""
     scope = anyio.CancelScope()

@@ -170,7 +170,8 @@ async def test_deadline_of_grpclib_client(plugin):
 
     async def run(host, port, timeout):
         async with grpclib.client.Channel(host, port) as channel:
-            with pytest.raises(asyncio.TimeoutError):
+            # Both sides keep the deadline, and on a busy machine the server's word may come before the client's timer.
+            with pytest.raises((asyncio.TimeoutError, grpclib.GRPCError), match="Deadline exceeded"):
                 await plugin.RelayStub(channel).Chat([plugin.Note(text="wait")], timeout=timeout)
 
     async with our_server(plugin, on_wait=waiting.set, on_cancel=cancelled.set) as (host, port):

@@ -194,6 +194,7 @@ async def test_a_watch_from_before_a_compaction_is_closed():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_killed_etcd_keeps_what_it_has():
     """Its connections break; when it is back, every lease has its whole time again."""
     async with EtcdDouble() as double, anyio.create_task_group() as tasks:
@@ -206,8 +207,9 @@ async def test_a_killed_etcd_keeps_what_it_has():
             assert repr(double) == "<EtcdDouble dead, 1 keys, 1 leases>"
             with pytest.raises(RpcError):
                 await KvStub(channel).range(RangeRequest(key=b"a"), timeout=0.1)
+            await anyio.sleep(5)
             await double.start()
-            assert double.store.next_end() > ends
+            assert double.store.next_end() - ends == pytest.approx(5, abs=0.11)
             stub = KvStub(channel).having(wait_for_ready=True)
             assert (await stub.range(RangeRequest(key=b"a"))).kvs[0].lease == lease
         tasks.cancel_scope.cancel()

@@ -120,4 +120,4 @@ async def test_a_status_that_was_cut_off_is_told_with_the_next_keepalive():
                 scope.cancel()
                 await resolver.set_status(NodeStatus.DRAINING)
             assert scope.cancelled_caught
-            await until(lambda: onlooker.nodes[0].status is NodeStatus.DRAINING)
+            await until(lambda: [node.status for node in onlooker.nodes] == [NodeStatus.DRAINING])

@@ -89,6 +89,7 @@ async def test_an_exception_in_the_block_aborts():
         assert cluster.balance("b") == 100
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_step_by_step():
     """The same with ids and operations of one's own, and a compensation afterwards by a transaction of its own."""
     async with bank("a", "b") as cluster:

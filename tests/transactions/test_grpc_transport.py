@@ -48,7 +48,6 @@ from orbit_net.transactions import (
     retry_table,
 )
 from support.memory import HANG
-from support.patience import until_begun
 
 pytestmark = pytest.mark.anyio
 
@@ -302,6 +301,7 @@ async def test_a_response_that_does_not_fit():
         assert {type(error) for error in result.failed.values()} == {DecodeError}
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_time_is_sent_and_kept():
     """The deadline of the call is the given time, over all attempts."""
     seen = []
@@ -312,17 +312,13 @@ async def test_the_time_is_sent_and_kept():
             await anyio.sleep_forever()
 
     async with sending(a=Slow()) as (sender, _):
-
-        async def send(timeout):
-            with pytest.raises(OrbitTimeout) as raised:
-                await sender.send_message(actor("a"), Commit(ID), timeout=timeout)
-            assert raised.value.status is Status.DEADLINE_EXCEEDED
-            assert all(time <= timeout for time in seen)
-
-        await until_begun(send, lambda: seen)
-        assert len(seen) == 1
+        with pytest.raises(OrbitTimeout) as raised:
+            await sender.send_message(actor("a"), Commit(ID), timeout=2)
+        assert raised.value.status is Status.DEADLINE_EXCEEDED
+        assert seen == [pytest.approx(2, abs=0.01)]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_broadcast_that_reaches_nobody(caplog):
     """The result says it and raises on demand, and the log has one WARNING; one that reaches somebody is not one."""
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
