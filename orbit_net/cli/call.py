@@ -1,7 +1,8 @@
 """``orbit-net call``: any method of any server, without generated code."""
 
 import json as json_format
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated, Any
@@ -114,7 +115,7 @@ def _format(schema: Schema, options: MessageOptions, *, json: bool) -> MessageFo
 async def _converse(
     call: ClientStream[bytes, bytes],
     method: DescribedMethod,
-    requests: AsyncIterable[Any],
+    requests: AsyncGenerator[Any, None],
     form: MessageFormat,
     tell: Callable[[Iterable[str]], None],
 ) -> None:
@@ -139,12 +140,13 @@ async def _converse(
             tell([f"Sent {_count(call.sent, 'request')} and received {_count(received, 'response')}"])
 
 
-async def _encoded(requests: AsyncIterable[Any]) -> AsyncIterable[bytes]:
-    async for request in requests:
-        yield request.SerializeToString()
+async def _encoded(requests: AsyncGenerator[Any, None]) -> AsyncIterable[bytes]:
+    async with aclosing(requests):
+        async for request in requests:
+            yield request.SerializeToString()
 
 
-async def _only(requests: AsyncIterable[Any], method: str) -> bytes:
+async def _only(requests: AsyncGenerator[Any, None], method: str) -> bytes:
     """Return the one request of a method that does not take a stream, an empty message if there is none."""
     found = [request async for request in _encoded(requests)]
     if len(found) > 1:

@@ -9,7 +9,7 @@ from orbit_net.cli.failure import Failure
 from orbit_net.cli.input_text import InputText
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncGenerator
 
     from orbit_net.cli.schema.message_formats import MessageFormat
 
@@ -18,7 +18,7 @@ __all__ = ["requests_in"]
 _STANDARD_INPUT: Final = 0
 
 
-async def requests_in(data: str | None, kind: Any, form: MessageFormat) -> AsyncIterator[Any]:
+async def requests_in(data: str | None, kind: Any, form: MessageFormat) -> AsyncGenerator[Any, None]:
     """Yield the messages of a class in ``data``, each as soon as its text is there.
 
     It is the text itself, ``@FILE``, or ``-`` (or ``@``, as with grpcurl) for standard input; None has no messages.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from typing import TYPE_CHECKING
 
 from grpclib.const import Status
@@ -11,7 +12,7 @@ from orbit_net.health.registry import ServingStatus
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncGenerator, Mapping
 
     from orbit_net.health.registry import HealthRegistry
 
@@ -32,9 +33,8 @@ def all_statuses(registry: HealthRegistry) -> Mapping[str, ServingStatus]:
     return dict.fromkeys(statuses, ServingStatus.NOT_SERVING) if current_call().draining else statuses
 
 
-async def status_changes(registry: HealthRegistry, service: str) -> AsyncIterator[ServingStatus]:
-    """Yield the status now and after each change, until the client leaves or the server drains."""
+def status_changes(registry: HealthRegistry, service: str) -> aclosing[AsyncGenerator[ServingStatus, None]]:
+    """Give the status now and after each change, until the block is left or the server drains."""
     call = current_call()
     call.on_drain(registry.wake)
-    async for status in registry.watch(service, until=lambda: call.draining):
-        yield status
+    return aclosing(registry.watch(service, until=lambda: call.draining))

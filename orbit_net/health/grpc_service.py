@@ -44,8 +44,9 @@ class GrpcHealthService(HealthBase):
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
         """Send the status now and after each change, until the client leaves or the server drains."""
-        async for status in status_changes(self._registry, request.service):
-            yield _response(status)
+        async with status_changes(self._registry, request.service) as statuses:
+            async for status in statuses:
+                yield _response(status)
 
     async def list(self, request: HealthListRequest) -> HealthListResponse:
         """Answer with all services."""

@@ -42,8 +42,9 @@ class OrbitHealthService(HealthServiceBase):
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
         """Send the status now and after each change; SERVICE_UNKNOWN while it is not registered."""
-        async for status in status_changes(self.registry, request.service):
-            yield _response(status)
+        async with status_changes(self.registry, request.service) as statuses:
+            async for status in statuses:
+                yield _response(status)
 
 
 def _response(status: ServingStatus) -> HealthCheckResponse:

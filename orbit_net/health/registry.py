@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net.tasks import Signal
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import AsyncGenerator, Callable, Mapping
 
 __all__ = ["OVERALL", "HealthRegistry", "ServingStatus"]
 
@@ -67,11 +67,13 @@ class HealthRegistry:
         """Have watchers look again at whether they are to go on."""
         self._changed.set()
 
-    async def watch(self, service: str, *, until: Callable[[], bool] = lambda: False) -> AsyncIterator[ServingStatus]:
+    async def watch(
+        self, service: str, *, until: Callable[[], bool] = lambda: False
+    ) -> AsyncGenerator[ServingStatus, None]:
         """Yield the status now, and again after each change; SERVICE_UNKNOWN while the service is not set.
 
         It goes on for ever, or until ``until()`` is true, which :meth:`wake` has it look at: then NOT_SERVING is the
-        last.
+        last. Who leaves before closes it, by :func:`contextlib.aclosing`.
         """
         last: ServingStatus | None = None
         while True:

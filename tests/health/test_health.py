@@ -11,8 +11,9 @@ from orbit_net.proto.grpc.health import v1
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit import shared
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
-from orbit_net.server import Server
+from orbit_net.server import Server, ServerSettings
 from support.patience import until_begun
+from support.settle import assert_no_leaks
 
 pytestmark = pytest.mark.anyio
 
@@ -76,6 +77,32 @@ async def test_watch_ends_with_its_caller_and_not_before(served):
 
     await until_begun(call, lambda: seen)
     assert set(seen) == {ServingStatus.SERVING}
+
+
+@pytest.mark.parametrize(
+    ("service", "stub", "question"),
+    [
+        (OrbitHealthService, HealthServiceStub, shared.HealthCheckRequest()),
+        (GrpcHealthService, HealthStub, v1.HealthCheckRequest()),
+    ],
+)
+async def test_a_watch_that_ends_while_it_sends_leaves_nothing_open(service, stub, question):
+    """The generator of the registry is closed with the call: trio warns of one that is left to the collector."""
+    watches = []
+
+    class Keeping(HealthRegistry):
+        def watch(self, name, **options):
+            watches.append(super().watch(name, **options))
+            return watches[-1]
+
+    async with Server([service(Keeping())], settings=ServerSettings(max_send_message=1)) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target) as channel:
+            with pytest.raises(RpcError, match="larger than"):
+                async with stub(channel).watch(question) as watch:
+                    await anext(watch)
+            await assert_no_leaks(server)
+    assert [watch.ag_frame for watch in watches] == [None]
 
 
 async def test_a_slow_watcher_sees_the_latest_only():
