@@ -98,6 +98,7 @@ async def test_reconnecting_after_a_loss():
             await until(lambda: channel.state is Connectivity.IDLE)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_backoff_between_attempts(caplog):
     """Failed attempts follow the formula, counted from their start, with the channel's random source."""
     times, delays = [], []
@@ -135,6 +136,7 @@ async def _wait_for_ready(channel):
         return await call.recv_message()
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_failing_fast():
     """In TRANSIENT_FAILURE a call fails at once with the last reason; one that waits for ready is served later."""
     away = [True]
@@ -176,6 +178,7 @@ async def test_failing_fast():
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_idle_after_the_backoff():
     """When nobody waits, the channel does not go on trying; the next call tries again."""
     attempts = []
