@@ -10,7 +10,7 @@ from orbit_net.model import context_of
 from orbit_net.observe.topics import observed
 from orbit_net.observe.transactions import TransactionPhase
 from orbit_net.transactions.core.history import Standing
-from orbit_net.transactions.core.messages import Acknowledge, Commit, Prepare, Vote
+from orbit_net.transactions.core.messages import Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net.transactions.transaction_id import as_text
 
 if TYPE_CHECKING:
@@ -53,14 +53,17 @@ def tell_begin(transaction: Transaction, node: NodeId) -> TransactionId:
 
 def tell_step(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
     """Tell of the step that a participant's vote or acknowledgement stands for; ``phase`` is what was ordered."""
+    if not isinstance(message, Vote | Acknowledge):
+        return
+    standing = core.standing(message.participant, message.transaction_id)
     if isinstance(message, Vote):
+        # A yes waits for the disk, and an abort does not: it may have been told already.
+        if message.vote.kind is VoteKind.YES and standing is Standing.ABORTED:
+            return
         phase, outcome = "vote", message.vote.kind.name.lower()
-    elif isinstance(message, Acknowledge):
-        standing = core.standing(message.participant, message.transaction_id)
+    else:
         phase = phase or ("commit" if standing is Standing.COMMITTED else "abort")
         outcome = "done" if message.success else "refused"
-    else:
-        return
     tell_phase("participant", phase, message.transaction_id, core.node, (message.participant,), outcome)
 
 

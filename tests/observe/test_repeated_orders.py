@@ -11,6 +11,7 @@ from orbit_net.telemetry import Metrics
 from orbit_net.transactions import (
     Abort,
     Commit,
+    DiskVoteLog,
     DurableParticipants,
     Prepare,
     TransactionId,
@@ -20,7 +21,7 @@ from support.counted import counted
 from support.txnet import BankAccount, account
 from support.witness import Witness
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+pytestmark = pytest.mark.anyio
 
 ACTOR = account("b")
 YES, NO, COMMITTED, ABORTED = ("vote", "yes"), ("vote", "no"), ("commit", "done"), ("abort", "done")
@@ -41,9 +42,9 @@ def steps(witness, of):
     return [(event.phase, event.outcome) for event in witness.of(TransactionPhase, transaction_id=of)]
 
 
-def participants():
+def participants(log=None):
     """Return those of a node that asks nobody."""
-    made = DurableParticipants(NodeId("b"))
+    made = DurableParticipants(NodeId("b"), log=log)
     made.register(ACTOR.addressable_type, BankAccount())
     return made
 
@@ -79,6 +80,7 @@ async def test_each_step_is_told_once(orders, expected, awaited):
 
 
 @pytest.mark.parametrize("waiting", [0, 1, 2])
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_vote_that_waits_for_its_turn(waiting):
     """It was asked for twice, and is told when it is cast, however many still wait for it."""
     older, younger = identity(1), identity(2)
@@ -95,6 +97,17 @@ async def test_a_vote_that_waits_for_its_turn(waiting):
             await node.status(ACTOR, older)
     assert len(answers) == waiting
     assert steps(witness, older) == [YES]
+
+
+async def test_an_abort_that_overtakes_the_vote(tmp_path):
+    """It waits for no disk, and the yes does: that is no step any more, and would put the actor in doubt again."""
+    one = identity()
+    with Witness(TransactionPhase) as witness:
+        async with participants(DiskVoteLog(tmp_path / "votes")) as node:
+            for order in (Prepare(one, debit(1)), Abort(one, "another has said no")):
+                node.obey(ACTOR, order, lambda answer: None)
+            await node.status(ACTOR, one)
+    assert steps(witness, one) == [ABORTED]
 
 
 async def test_an_order_against_what_was_done():
