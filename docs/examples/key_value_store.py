@@ -71,6 +71,10 @@ async def main() -> None:
                 for node_id, address in addresses.items():
                     node.transport.update_node_address(node_id, address)
 
+            # One that has never heard of the cluster might have lost its disk: it could not stand in for the leader.
+            while any(node.consensus.newcomers for node in nodes.values()):  # noqa: ASYNC110 - there is no event of it
+                await anyio.sleep(0.01)
+
             leader, _ = await ask_leader(nodes, lambda values: values.put("colour", "green"))
             print("written on the leader")
 

@@ -231,11 +231,9 @@ class RaftConsensus(Openable):
 
     @property
     def newcomers(self) -> frozenset[str]:
-        """The names of the members that do not count yet, since their log is new and they may have forgotten promises.
-
-        Only the leader knows all of them.
-        """
-        return self._started().core.promises.newcomers
+        """The names of those that do not count yet, as their log is new: a node knows its own, the leader others'."""
+        core = self._started().core
+        return core.promises.newcomers | ({core.id} if core.newcomer else set())
 
     async def wait_leader(self, timeout: Timeout = None) -> NodeId:
         """Wait until a leader is known and return it.
