@@ -19,8 +19,11 @@ FOLDER = ROOT / "docs" / "examples"
 EXAMPLE = re.compile(r"^```sh\npython docs/examples/([\w/.]+)\n```\n\n```text\n(.*?)^```", re.DOTALL | re.MULTILINE)
 EXAMPLES = dict(EXAMPLE.findall((FOLDER / "README.md").read_text("utf-8")))
 """What each program prints."""
+LOST = r"default:\w+ has lost default:\w+, the leader of term \d+\n"
+SLOW = r"default:\w+(: these members have (a new log|caught up)| has no connection to default:\w+ at)\b.*\n"
+"""What a cluster says too on a slow machine: of a node that is reached late, and of the leader that has gone."""
 LOGGED = {
-    "key_value_store.py": r"(default:\w+ has lost default:\w+, the leader of term \d+\n)+",
+    "key_value_store.py": f"({SLOW})*{LOST}({LOST}|{SLOW})*",
     "greeter/retries.py": r"(/greeter.Greeter/Say failed with UNAVAILABLE; it is tried again in [\d.]+ s\n)+",
 }
 """What the library warns of in a program that makes it happen; nothing in the others."""
