@@ -5,6 +5,7 @@ import inspect
 import re
 from importlib import import_module
 from pathlib import Path
+from typing import get_origin
 
 import pytest
 from website.reference import public
@@ -13,6 +14,7 @@ pytestmark = pytest.mark.once
 
 LIST = Path(__file__).with_name("public_names.txt")
 ADDRESS = re.compile(r" at 0x[0-9a-f]+")
+MODULES = re.compile(r"(\w+\.)+")
 
 
 def described():
@@ -44,7 +46,10 @@ def members(name, cls):
 
 
 def signature(value):
-    """Return the parameters of what can be called, and what it returns."""
+    """Return the parameters of what can be called, and what it returns; of an alias, the type that it stands for."""
+    # Asked for the signature of an alias, CPython answers differently from one patch release to the next.
+    if get_origin(value) is not None:
+        return f" = {MODULES.sub('', str(value))}"
     if not callable(value) or (inspect.isclass(value) and issubclass(value, enum.Enum)):
         return ""
     try:
