@@ -96,7 +96,11 @@ def test_rpcs_with_two_underscores() -> None:
         cls = _classes(text)[made]
         renamed = {f"_{name.lstrip('_')}" for name in names}
         assert renamed <= set(vars(cls))
-        own = {"__module__", "__doc__", "__mapping__", "__descriptors__", "__abstractmethods__", "_abc_impl"}
+
+        class Empty(original):
+            """Has what the interpreter gives each class, which is more from 3.13 on."""
+
+        own = {"__mapping__", "__descriptors__", *vars(Empty)}
         assert set(vars(cls)) <= renamed | own
         assert cls.__init__ is original.__init__
 

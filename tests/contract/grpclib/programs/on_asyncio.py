@@ -4,6 +4,7 @@
 
 import asyncio
 import logging
+import sys
 from unittest.mock import patch
 
 from grpclib.client import Channel
@@ -25,6 +26,7 @@ class Relay(RelayBase):
     def __init__(self):
         self.begun = asyncio.Event()
         self.log = asyncio.Queue()
+        self.when_done = lambda: None
 
     async def Say(self, stream):
         note = await stream.recv_message()
@@ -42,6 +44,7 @@ class Relay(RelayBase):
         finally:
             await asyncio.sleep(0.02)
             self.log.put_nowait("done")
+            self.when_done()
 
     async def Count(self, stream):
         await stream.recv_message()
@@ -76,6 +79,9 @@ async def main():
     service.begun.clear()
     call = asyncio.create_task(stub.Say(Note()))
     await service.begun.wait()
+    if sys.version_info >= (3, 12):
+        # There asyncio waits for the connections of a server too, and grpclib leaves it to the client to close them.
+        service.when_done = channel.close
     asyncio.get_running_loop().call_later(0.01, server.close)
     await server.wait_closed()
     seen.append([service.log.get_nowait() for _ in range(3)])
