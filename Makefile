@@ -50,7 +50,7 @@ flaky: RUNS = 3
 flaky: .venv/installed ## repeat the suite while the machine is busy and processes are stopped at random: RUNS=n SEED=n
 	$(BIN)/python scripts/flaky $(RUNS) --seed $(SEED) --keep .flaky
 
-stalls: .venv/installed ## repeat each async test with clocks that jump while its timers are short: SEED=n TESTS=path
+stalls: .venv/installed ## repeat each async test with clocks that jump by a second now and then: SEED=n TESTS=path
 	$(BIN)/pytest -n $(JOBS) --dist worksteal --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 

@@ -35,6 +35,12 @@ async def test_hurried_in_virtual_time(virtual_time):
     await test_hurried()
 
 
+async def test_counting_seconds():
+    began = anyio.current_time()
+    await turns(50)
+    assert round(anyio.current_time() - began) == 0
+
+
 async def test_patient():
     with anyio.fail_after(60):
         await anyio.sleep(0.05)
@@ -43,7 +49,7 @@ async def test_patient():
 
 def test_who_is_in_a_hurry_is_found(tmp_path):
     """On both loops, and it is said in which turns the clocks have jumped."""
-    (tmp_path / "test_three.py").write_text(TESTS, "utf-8")
+    (tmp_path / "test_some.py").write_text(TESTS, "utf-8")
     plugins = ["-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio"]
     env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parent)}
     env.pop("PYTEST_ADDOPTS", None)
@@ -52,6 +58,8 @@ def test_who_is_in_a_hurry_is_found(tmp_path):
     assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
         "test_hurried[asyncio]",
         "test_hurried[trio]",
+        "test_counting_seconds[asyncio]",
+        "test_counting_seconds[trio]",
     ], done.stdout + done.stderr
-    assert "2 failed, 4 passed" in done.stdout
-    assert done.stdout.count("in the turns [") == 2
+    assert "4 failed, 4 passed" in done.stdout
+    assert done.stdout.count("in the turns [") == 4

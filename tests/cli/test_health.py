@@ -52,7 +52,7 @@ def exit_status(*arguments):
         (["--service", "a.Down"], 4, "status: NOT_SERVING\n", ""),
         (["--service", "b.Unknown"], 3, "", "the server knows nothing of the health of 'b.Unknown'"),
         (["--service", "x" * 300], 3, "", "knows nothing"),
-        (["--watch", "--max-time=0.5", "--service=a.Down"], 4, "status: NOT_SERVING\n", ""),
+        (["--watch", "--max-time=5", "--service=a.Down"], 4, "status: NOT_SERVING\n", ""),
         (["--nonsense"], 1, "", "unrecognized arguments: --nonsense"),
         (["--max-time", "soon"], 1, "", "invalid float value: 'soon'"),
         (["--key", "k"], 1, "", "--key is for TLS"),

@@ -216,6 +216,7 @@ async def test_the_earliest_counts():
 @pytest.mark.parametrize(
     ("timeout", "low", "high"), [(LONG, "59000m", "60000m"), (1e6, "999990S", "1000000S"), (0.005, None, None)]
 )
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_header(timeout, low, high):
     """grpc-timeout has at most eight digits and a unit, and is not more than what was asked for."""
     seen = []

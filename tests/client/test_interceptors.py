@@ -73,6 +73,7 @@ class Told(Echo):
         return repr((sorted(call.metadata.items()), left)).encode()
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_metadata_and_deadline_can_be_changed():
     """What an interceptor sets is sent; what the caller gave is seen."""
     seen = []

@@ -117,6 +117,7 @@ async def test_what_cannot_be_sent_is_refused_at_once(metadata, named):
         assert await stub.unary(b"x") == b"x"
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_order_and_the_constants_of_request_headers():
     """Pseudo headers, grpc-timeout, the definition of the call, then metadata (PROTOCOL-HTTP2 "Requests")."""
     seen = []

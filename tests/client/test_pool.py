@@ -239,6 +239,7 @@ async def test_forgotten_endpoints():
         assert await stub.unary(b"x") == b"x"
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_request_timeout():
     """It ends a call with one reply, is the most that such a call may ask for, and leaves streams alone."""
     left = []

@@ -16,6 +16,7 @@ from orbit_net.client import Channel, ConnectionPool
 from orbit_net.client import betterproto_compat as compat
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import Server, current_call
+from orbit_net.testing import ChannelFor
 from support.patience import HANG, until_begun
 
 pytestmark = pytest.mark.anyio
@@ -532,6 +533,7 @@ async def test_metadata_and_deadline_reach_the_handler(relay, kind):
     assert 0 < deadline.time_remaining() <= 30
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_options_of_the_stub(relay):
     """Metadata and timeout given to the stub hold for each call, and one given to the call wins."""
 
@@ -543,7 +545,7 @@ async def test_options_of_the_stub(relay):
         async def chat(self, notes):
             yield await self.say(None)
 
-    async with serving(relay, Relay) as (_, channel, _):
+    async with ChannelFor([Relay()]) as channel:
         stub = relay.RelayStub(channel, timeout=100, metadata={"key": "stub"})
         for kind in ("say", "chat"):
             assert await _call(stub, kind, relay.Note()) == [relay.Reply(text="stub", number=100)]

@@ -29,6 +29,7 @@ from orbit_net.proto.etcdserverpb import (
     AuthUserGrantRoleRequest,
 )
 from orbit_net.proto.etcdserverpb.services import AuthStub
+from orbit_net.testing import virtual_time
 from support.certificates import Site
 from support.etcd_server import FAST, STEADY, etcd, forsake, needs_etcd
 from support.patience import HANG, until_begun
@@ -293,9 +294,10 @@ async def test_user_and_password():
 async def test_nobody_there():
     """Entering without an etcd ends with OrbitTimeout, in time."""
     nobody = EtcdNodeResolver(["127.0.0.1:1"], settings=replace(FAST, timeout=0.3))
-    with pytest.raises(OrbitTimeout, match=r"no answer in time from 127.0.0.1:1; .*refused"):
-        async with nobody:
-            pass
+    async with virtual_time(patience=0.1):  # for the refusal, which is the system's
+        with pytest.raises(OrbitTimeout, match=r"no answer in time from 127.0.0.1:1; .*refused"):
+            async with nobody:
+                pass
 
 
 async def test_tls(tmp_path):

@@ -103,6 +103,7 @@ class Interview:
     async def about_leases(self):
         """Leases are made, prolonged, revoked, and run out; their keys go with them, at once and together."""
         grant, revoke, live = self.leases.lease_grant, self.leases.lease_revoke, self.leases.lease_time_to_live
+        began = anyio.current_time()
         for number, seconds in ((5, 1), (6, 60), (6, 60), (7, 2)):
             await self.ask(grant, LeaseGrantRequest(ttl=seconds, id=number))
         for key, number in ((b"l1", 6), (b"l2", 6), (b"l3", 7), (b"l4", 7), (b"l5", 6), (b"l5", 0)):
@@ -115,11 +116,10 @@ class Interview:
         for number in (6, 6, 5):
             await self.ask(revoke, LeaseRevokeRequest(id=number))
         await self.ask(self.keys.range, RangeRequest(key=b"l", range_end=b"m"))
-        began = anyio.current_time()
         async with self.watches.watch() as stream:
             await stream.send_message(WatchRequest(create_request=WatchCreateRequest(key=b"l3", range_end=b"l5")))
             self.answers += [told(await stream.recv_message()), told(await stream.recv_message())]
-        assert anyio.current_time() - began > 1.5
+        assert anyio.current_time() - began > 1.9
         async with self.leases.lease_keep_alive() as stream:
             await stream.send_message(LeaseKeepAliveRequest(id=7))
             self.answers.append(told(await stream.recv_message()))

@@ -75,6 +75,7 @@ class Timed(Echo):
 
 
 @pytest.mark.parametrize("side", ["client", "server"])
+@pytest.mark.usefixtures("virtual_time")
 async def test_default_deadline(side):
     """For calls without one; methods may have their own, or none."""
     around = DefaultDeadline(600, methods={"/test.Echo/Sum": 300, "/test.Echo/Count": None})

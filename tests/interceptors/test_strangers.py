@@ -113,6 +113,7 @@ PATHS = ["/test.Other/Unary", "/x", "/test.Echo/Unary", "/test.Echo/Count", "/te
 
 @pytest.mark.parametrize("headers", ["at-once", "first-request", "first-reply"])
 @pytest.mark.parametrize("asked", REQUESTS)
+@pytest.mark.usefixtures("virtual_time")
 async def test_methods_are_not_told_apart(asked, headers):
     """Without a token, a method that is not there is answered as one that is, of each kind of call, frame by frame."""
     settings = ServerSettings(hide_methods=True, response_headers=headers)

@@ -11,12 +11,15 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.observe import AttemptStarted, CallEnded
 from orbit_net.status import Status
 from support.echo import Echo
+from support.leased import stand_still
 from support.memory import in_memory
 from support.witness import Witness, told
 
 pytestmark = pytest.mark.anyio
 
 CALLS = 60
+TURN = 0.0005
+"""Seconds of virtual time: timers are to fire amid the calls, not only when all of them wait."""
 CODES = ["UNAVAILABLE", "ABORTED"]
 CONFIG = {
     "methodConfig": [
@@ -99,15 +102,17 @@ async def _give_up(scope, patience):
 
 
 async def _disturb(channel, random, rounds):
-    """Cut connections now and then, with whatever is under way on them."""
+    """Cut connections now and then, with whatever is under way on them; and let each turn take its time."""
     for _ in range(rounds):
         for _ in range(random.randrange(200)):
+            stand_still(TURN)
             await checkpoint()
         for connection in channel.subchannel.connections:
             connection.close("cut by the test")
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.usefixtures("virtual_time")
 async def test_each_call_has_one_end(seed):
     """Over retries, hedges, refusals, deadlines, cancellations and lost connections; the attempts add up."""
     print("seed", seed)

@@ -253,6 +253,7 @@ async def test_a_handler_that_ends_the_call_itself():
     assert seen == [(Status.ABORTED, "enough"), (Status.CANCELLED, "the call was reset by its handler")]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_deadline_set_by_an_interceptor():
     """It ends the handler and the call, is inherited, and never later than the client's own."""
     seen = []

@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 from contextlib import contextmanager
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
@@ -37,6 +38,9 @@ class Prometheus:
         try:
             with _open(f"http://{self.address}/api/v1/{path}?{urlencode(parameters)}", timeout=10) as answer:
                 return json.load(answer)["data"]
+        except HTTPError as refusal:  # 503 while it starts
+            refusal.close()
+            return None
         except OSError:
             return None
 

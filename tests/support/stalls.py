@@ -2,8 +2,9 @@
 
 A process that is stopped at random is seldom stopped in the few milliseconds in which it matters to a test. Here a test
 runs once as it is, and the turns of its loop are noted in which a timer is due within a stall. Then it runs again, and
-in some of those turns all clocks jump. What fails so has a verdict that hangs on real time being short, or has found a
-race. Virtual time does not jump, and neither does that of other processes.
+in some of those turns all clocks jump; and again with jumps in any turns, for a test may read a clock without a timer.
+What fails so has a verdict that hangs on real time being short, or has found a race. Virtual time does not jump, and
+neither does that of other processes.
 """
 
 import asyncio
@@ -19,9 +20,9 @@ STALL = 1.1
 STALLS = 3
 """In one run of a test."""
 REPEATS = 6
-"""Of a test at the most; fewer of one that takes long, and one at least."""
+"""Of a test at the most, for each choice of turns; fewer of one that takes long, and one at least."""
 BUDGET = 1.0
-"""Seconds for the repeats of a test."""
+"""Seconds for those repeats."""
 POLL = 0.002
 """Seconds: a timer that is due sooner is that of somebody who polls."""
 NEAREST = 12
@@ -59,21 +60,21 @@ class Clocks:
         time.monotonic = lambda: self.real() + self.ahead
         time.perf_counter = trio_run.perf_counter = lambda: counter() + self.ahead
         time.time = lambda: wall() + self.wall_ahead
-        run_once, next_deadline = asyncio.BaseEventLoop._run_once, trio_run.Deadlines.next_deadline
+        run_once, expire = asyncio.BaseEventLoop._run_once, trio_run.Deadlines.expire
 
         def turn_of_asyncio(loop):
             if not hasattr(loop.time, "advance"):
                 self.turn(loop.time(), [timer._when for timer in loop._scheduled[:NEAREST] if not timer._cancelled])
             run_once(loop)
 
-        def turn_of_trio(deadlines):
+        def turn_of_trio(deadlines, _):
             clock = trio_run.GLOBAL_RUN_CONTEXT.runner.clock
             if getattr(clock, "rate", 1):
                 near = [when for when, _, scope in deadlines._heap[:NEAREST] if when == scope._registered_deadline]
                 self.turn(clock.current_time(), near)
-            return next_deadline(deadlines)
+            return expire(deadlines, clock.current_time())
 
-        asyncio.BaseEventLoop._run_once, trio_run.Deadlines.next_deadline = turn_of_asyncio, turn_of_trio
+        asyncio.BaseEventLoop._run_once, trio_run.Deadlines.expire = turn_of_asyncio, turn_of_trio
 
 
 clocks = Clocks()
@@ -95,11 +96,11 @@ def pytest_collection_modifyitems(items):
     items[:] = [item for item in items if "anyio_backend" in item.fixturenames and not hasattr(item.obj, "hypothesis")]
 
 
-def plans(exposed, took, random):
-    """Return the turns of the stalls for each repeat: all of them together are spread evenly over ``exposed``."""
-    repeats = min(len(exposed), REPEATS, max(1, int(BUDGET / took)))
+def plans(among, took, random):
+    """Return the turns of the stalls for each repeat: all of them together are spread evenly over ``among``."""
+    repeats = min(len(among), REPEATS, max(1, int(BUDGET / took)))
     count = repeats * STALLS
-    turns = [exposed[int((number + random.random()) * len(exposed) / count)] for number in range(count)]
+    turns = [among[int((number + random.random()) * len(among) / count)] for number in range(count)]
     return [sorted({*turns[repeat::repeats]}) for repeat in range(repeats)]
 
 
@@ -110,7 +111,8 @@ def pytest_runtest_protocol(item, nextitem):
     began = clocks.real()
     reports = runtestprotocol(item, nextitem=nextitem, log=False)
     random = Random(item.config.getoption("stall_seed") + item.nodeid)
-    for stalls in plans(clocks.exposed, clocks.real() - began, random):
+    took = clocks.real() - began
+    for stalls in plans(clocks.exposed, took, random) + plans(range(1, clocks.turns + 1), took, random):
         if not all(report.passed for report in reports):
             break
         clocks.begin(stalls)
