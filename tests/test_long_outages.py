@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net.client import Channel, ConnectionPool
+from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import OrbitError, TransactionAborted
 from orbit_net.log_gate import OUTAGE
@@ -64,9 +64,10 @@ async def echo():
 
 
 async def channel():
-    """Calls are made again and again."""
+    """Calls are made again and again, and attempts too: the default backoff makes less than one a minute."""
+    eager = ChannelSettings(backoff=BackoffPolicy(maximum=5.0))
     async with echo() as network:
-        async with Channel("a:1", codec=RawCodec(), connector=network.connector("a:1")) as there:
+        async with Channel("a:1", codec=RawCodec(), settings=eager, connector=network.connector("a:1")) as there:
             stub = EchoStub(there)
             await stub.unary(b"x")
             async with away(network, "a:1"):
