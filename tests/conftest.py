@@ -1,7 +1,7 @@
 """Fixtures and options of the whole suite.
 
 Properties are tested with the same examples every time. ``pytest --hypothesis-profile=search`` looks for others, and
-prints how to repeat what it finds.
+prints how to repeat what it finds. The library's jitter is the same too; ``TEST_ORBIT_NET_SEED`` gives another.
 """
 
 import gc
@@ -9,6 +9,8 @@ import sys
 
 import pytest
 from hypothesis import settings
+
+from support.chance import SEED, fix_chance
 
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)
 settings.register_profile("search", derandomize=False, max_examples=1_000, deadline=None, print_blob=True)
@@ -20,6 +22,11 @@ def pytest_addoption(parser):
     parser.addoption(
         "--record", action="store_true", help="write the transcripts of Raft, and the picture of the layers, anew"
     )
+
+
+def pytest_report_header():
+    """Print the seed."""
+    return f"TEST_ORBIT_NET_SEED={SEED}"
 
 
 def pytest_collection_modifyitems(items):
@@ -35,6 +42,14 @@ def pytest_collection_finish():
     gc.collect()
     if sys.implementation.name == "cpython":
         gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def fixed_chance(request):
+    """What the library leaves to chance follows from the seed and the name of the test."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        fix_chance(monkeypatch, request.node.nodeid)
+        yield
 
 
 @pytest.fixture(params=["asyncio", "trio"])

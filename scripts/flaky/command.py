@@ -28,7 +28,7 @@ def main(root: Path) -> int:
     failures: Counter[str] = Counter()
     for number in range(options.runs):
         began = time.monotonic()
-        failed, counted = run(root, options, Random(seed + number))
+        failed, counted = run(root, options, seed + number)
         failures.update(failed)
         took = time.monotonic() - began
         print(
@@ -66,14 +66,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
-def run(root: Path, options: argparse.Namespace, random: Random) -> tuple[list[str], int]:
+def run(root: Path, options: argparse.Namespace, seed: int) -> tuple[list[str], int]:
     """Run the suite once in bad conditions; return the names of the tests that failed, and how many there were."""
     with tempfile.TemporaryDirectory() as folder:
         report, output = Path(folder) / "report.xml", Path(folder) / "output.txt"
         command = [sys.executable, "-P", "-m", "pytest", *options.pytest, f"--junitxml={report}"]
+        env = os.environ | {"TEST_ORBIT_NET_SEED": str(seed)}
         with output.open("w") as out, Load(options.load):
-            tests = subprocess.Popen(command, cwd=root, stdout=out, stderr=subprocess.STDOUT, env=os.environ)
-            with Stops(tests.pid, options.stop, random):
+            tests = subprocess.Popen(command, cwd=root, stdout=out, stderr=subprocess.STDOUT, env=env)
+            with Stops(tests.pid, options.stop, Random(seed)):
                 tests.wait()
         failed, counted = read(report)
         # One that was interrupted, or broke down, has told of no failure, and has not run all tests either.

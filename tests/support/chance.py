@@ -1,0 +1,27 @@
+"""The library's own chance, made repeatable: jitter, elections and picks where a test has passed no ``random``.
+
+What has to be unique or secret (ids, nonces) is the system's still, and so is all chance in other processes.
+"""
+
+import os
+import sys
+from random import Random
+
+__all__ = ["SEED", "fix_chance"]
+
+SEED = os.environ.get("TEST_ORBIT_NET_SEED", "0")
+"""Of the whole run; ``make flaky`` has another one for each."""
+
+
+def fix_chance(monkeypatch, name):
+    """Let each source of chance that the library makes for itself follow from :data:`SEED` and ``name``."""
+    source, seed = Random(f"{SEED} {name}"), Random.seed
+
+    def seeded(random, a=None, version=2):
+        # The caller is Random.__init__. Others keep what they ask for: hypothesis when it searches, names of files.
+        if a is None and sys._getframe(2).f_globals.get("__name__", "").startswith("orbit_net."):
+            a = source.getrandbits(64)
+        seed(random, a, version)
+
+    monkeypatch.setattr("orbit_net.client.channel._CHANCE", source)
+    monkeypatch.setattr(Random, "seed", seeded)
