@@ -7,8 +7,11 @@ import sys
 import pytest
 
 from orbit_net import sync
-from orbit_net.cli import main
+from orbit_net.cli import health, main
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
+from orbit_net.testing import virtual_time
+from support.patience import HANG
+from support.settle import stand_still
 
 HEAVY = ["betterproto2", "click", "google", "json", "orbit_net.proto", "orbit_net.server", "pydantic", "rich", "typer"]
 """What would take a probe more time than it has."""
@@ -52,7 +55,6 @@ def exit_status(*arguments):
         (["--service", "a.Down"], 4, "status: NOT_SERVING\n", ""),
         (["--service", "b.Unknown"], 3, "", "the server knows nothing of the health of 'b.Unknown'"),
         (["--service", "x" * 300], 3, "", "knows nothing"),
-        (["--watch", "--max-time=5", "--service=a.Down"], 4, "status: NOT_SERVING\n", ""),
         (["--nonsense"], 1, "", "unrecognized arguments: --nonsense"),
         (["--max-time", "soon"], 1, "", "invalid float value: 'soon'"),
         (["--key", "k"], 1, "", "--key is for TLS"),
@@ -65,6 +67,26 @@ def test_the_answer(options, status, out, err, target, capsys):
     printed = capsys.readouterr()
     assert printed.out == out
     assert err in printed.err
+    assert "Traceback" not in printed.err
+
+
+def test_a_watch_ends_with_its_time(target, capsys, monkeypatch):
+    """The exit status is that of the last answer. The time is over when the first has been printed."""
+    watch, show = health._watch, health._print
+
+    async def watch_in_virtual_time(*arguments):
+        async with virtual_time(patience=HANG):
+            return await watch(*arguments)
+
+    def show_slowly(*arguments):
+        stand_still(HANG)
+        return show(*arguments)
+
+    monkeypatch.setattr(health, "_watch", watch_in_virtual_time)
+    monkeypatch.setattr(health, "_print", show_slowly)
+    assert exit_status("health", "--plaintext", target, "--watch", f"--max-time={HANG}", "--service=a.Down") == 4
+    printed = capsys.readouterr()
+    assert printed.out == "status: NOT_SERVING\n"
     assert "Traceback" not in printed.err
 
 

@@ -10,7 +10,8 @@ import anyio
 import pytest
 
 from orbit_net.testing import virtual_time
-from support.leased import LEASE, Shelf, Writers, book_on, leased, stand_still
+from support.leased import LEASE, Shelf, Writers, book_on, leased
+from support.settle import stand_still
 
 pytestmark = pytest.mark.anyio
 

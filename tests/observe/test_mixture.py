@@ -11,8 +11,8 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.observe import AttemptStarted, CallEnded
 from orbit_net.status import Status
 from support.echo import Echo
-from support.leased import stand_still
 from support.memory import in_memory
+from support.settle import stand_still
 from support.witness import Witness, told
 
 pytestmark = pytest.mark.anyio

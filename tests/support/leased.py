@@ -1,6 +1,5 @@
 """Nodes of actors under leases of a double of etcd, on virtual time, and a count of what must not happen."""
 
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from unittest.mock import patch
 
@@ -19,16 +18,6 @@ from support.etcd_double import EtcdDouble
 
 LEASE = 10
 LINK = LinkSettings(backoff=BackoffPolicy(initial=0.05, maximum=1.0))
-
-
-def stand_still(seconds):
-    """Let time pass while no task of this process runs, as SIGSTOP and a full swap do."""
-    token = anyio.lowlevel.current_token()
-    loop = getattr(token, "native_token", token)
-    if hasattr(loop, "call_soon_threadsafe"):
-        loop.time.advance(seconds)
-    else:
-        sys.modules["trio"].lowlevel.current_clock().jump(seconds)
 
 
 class Shelf:

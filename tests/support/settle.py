@@ -37,6 +37,16 @@ async def turns(number):
         await checkpoint()
 
 
+def stand_still(seconds):
+    """Let time pass while no task of this process runs, as SIGSTOP and a full swap do."""
+    token = anyio.lowlevel.current_token()
+    loop = getattr(token, "native_token", token)
+    if hasattr(loop, "call_soon_threadsafe"):
+        loop.time.advance(seconds)
+    else:
+        sys.modules["trio"].lowlevel.current_clock().jump(seconds)
+
+
 def connections_of(owner):
     """Return the net connections of a channel or a server."""
     return list(getattr(owner, "subchannel", owner)._connections)
