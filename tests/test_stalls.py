@@ -1,14 +1,10 @@
 """``make stalls`` finds the tests that hang on real time being short, and no others."""
 
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from support.patience import HANG
+from support.pytest_run import run_pytest
 
 pytestmark = pytest.mark.once
 
@@ -50,11 +46,7 @@ async def test_patient():
 def test_who_is_in_a_hurry_is_found(tmp_path):
     """On both loops, and it is said in which turns the clocks have jumped."""
     (tmp_path / "test_some.py").write_text(TESTS, "utf-8")
-    plugins = ["-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio"]
-    env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parent)}
-    env.pop("PYTEST_ADDOPTS", None)
-    command = [sys.executable, "-m", "pytest", *plugins]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False, env=env)
+    done = run_pytest(tmp_path, "-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio")
     assert re.findall(r"^FAILED \S+::(\S+)", done.stdout, re.MULTILINE) == [
         "test_hurried[asyncio]",
         "test_hurried[trio]",

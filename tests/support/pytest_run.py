@@ -8,7 +8,7 @@ from pathlib import Path
 
 from support.patience import HANG
 
-__all__ = ["RUNNERS", "passed"]
+__all__ = ["RUNNERS", "passed", "run_pytest"]
 
 
 def _asyncio(scope):
@@ -26,16 +26,21 @@ RUNNERS = {
 """The plugin that runs all async tests, whatever they are marked with, and its settings."""
 
 
+def run_pytest(folder, *arguments):
+    """Run pytest in ``folder`` without the plugins and options of our suite; return the process that has ended."""
+    places = [str(Path(__file__).parents[1]), os.environ.get("PYTHONPATH", "")]
+    env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": os.pathsep.join(filter(None, places))}
+    env.pop("PYTEST_ADDOPTS", None)
+    command = [sys.executable, "-m", "pytest", *arguments]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=HANG, check=False, env=env)
+
+
 def passed(folder, runner):
     """Run the tests in ``folder`` and return how many have passed; fail unless all have, without a warning."""
     plugin, *settings = runner
     lines = ["[pytest]", "filterwarnings =", "  error", "  always::ResourceWarning", *settings]
     (folder / "pytest.ini").write_text("\n".join(lines), "utf-8")
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "orbit_net.testing.pytest", "-p", plugin]
-    places = [str(Path(__file__).parents[1]), os.environ.get("PYTHONPATH", "")]
-    env = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": os.pathsep.join(filter(None, places))}
-    env.pop("PYTEST_ADDOPTS", None)
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=HANG, check=False, env=env)
+    done = run_pytest(folder, "-q", "-p", "orbit_net.testing.pytest", "-p", plugin)
     summary = re.search(r"^(\d+) passed(, \d+ skipped)? in .*$", done.stdout, re.MULTILINE)
     assert summary, done.stdout + done.stderr
     return int(summary[1])
