@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from support.chance import fix_chance
 from support.simulation import Broken
 from support.simulation.actors.bugs import BUGS
 from support.simulation.actors.run import run, simulate
@@ -35,6 +36,14 @@ def test_a_cluster_of_actors_repeats_to_the_turn():
         "cluster = simulate(9, 8)\n"
         "print(cluster.world.turns, cluster.world.story(400))"
     )
+
+
+def test_its_own_seed_is_all_the_chance_there_is(monkeypatch):
+    """That of the suite changes nothing: ``make sim-actors``, which repeats a failure, knows none."""
+    first = simulate(9, 8).world
+    fix_chance(monkeypatch, "another test")
+    second = simulate(9, 8).world
+    assert (first.turns, first.story(400)) == (second.turns, second.story(400))
 
 
 def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
