@@ -133,7 +133,7 @@ async def test_all_see_one_history(seed):
     """Every read and every swap has a place in one order of all writes; every watch tells that order, without a gap."""
     history, told = await history_of(seed)
     for key, operations in history.items():
-        assert is_linearizable(operations), key
+        assert is_linearizable(operations), f"{key}: {operations}"  # whole: trio's order of tasks does not come again
     assert told["a"] == told["b"] == told["c"]
     assert [revision for revision, _, _ in told["a"]] == list(range(2, told["a"][-1][0] + 1))
 
@@ -145,6 +145,6 @@ async def test_a_planted_bug_is_found(monkeypatch):
         return self._members.sign(read())
 
     monkeypatch.setattr(LeaderRoute, "read", read_here)
-    # In good times: without outcomes that nobody knows, the search is short.
+    # In good times: outcomes that nobody knows would explain some of the old values.
     history, _ = await history_of(1, troubles=0)
     assert not all(map(is_linearizable, history.values()))

@@ -29,11 +29,34 @@ def op(kind, argument, result, called, returned):
         (True, [op("cas", (None, 1), True, 0, 1), op("cas", (None, 2), False, 2, 3)]),
         (False, [op("cas", (None, 1), True, 0, 1), op("cas", (None, 2), True, 2, 3)]),  # both cannot have won
         (True, [op("cas", (None, 1), None, 0, None), op("read", None, 1, 5, 6)]),
+        (True, [op("write", 1, None, 0, None), op("cas", (None, 2), False, 5, 6)]),  # seen only by a swap that fails
+        # A write of the value that is there has to come after the other one.
+        (True, [op("write", None, None, 0, 1), op("write", 1, None, 0, 1), op("read", None, None, 2, 3)]),
     ],
 )
 def test_known_histories(expected, operations):
     """Small histories with known answers."""
     assert is_linearizable(operations) is expected
+
+
+@pytest.mark.parametrize(("last", "expected"), [("first", True), ("second", True), ("never written", False)])
+def test_a_dead_end_is_left_whatever_is_unknown(last, expected):
+    """What shows the order of two writes comes after a hundred of unknown outcome: their subsets are not tried."""
+    operations = [op("write", "first", None, 0, 1), op("write", "second", None, 0, 2)]
+    operations += [op("write", number, None, 3, None) for number in range(100)]
+    for number in range(40):  # nothing tells these from the others before they are read, at the very end
+        operations.append(op("read", None, number, 10 + 2 * number, 11 + 2 * number))
+    operations.append(op("read", None, last, 4, 5))
+    assert is_linearizable(operations) is expected
+
+
+def test_a_dead_end_is_left_whichever_write_has_spoiled_a_swap():
+    """Each of twenty swaps has failed by any of sixty writes that nobody has read: their choices are not tried."""
+    operations = [op("write", number, None, 0, None) for number in range(60)]
+    for at in range(0, 80, 4):
+        operations += [op("write", "x", None, at, at + 1), op("cas", ("x", "y"), False, at + 2, at + 3)]
+    assert is_linearizable(operations)
+    assert not is_linearizable([*operations, op("read", None, "never written", 90, 91)])
 
 
 def by_trying_all(operations):
@@ -59,18 +82,20 @@ def by_trying_all(operations):
     return False
 
 
-def test_same_answer_as_trying_every_order():
-    """On random histories the search and the dumb search agree."""
+@pytest.mark.parametrize(("values", "unknown"), [(2, 0.2), (2, 0.5), (4, 0.5)])
+def test_same_answer_as_trying_every_order(values, unknown):
+    """On random histories the search and the dumb search agree, with so many values and this share of no answers."""
     random = Random(3)
     answers = []
     for _ in range(400):
         operations = []
         for _ in range(random.randrange(1, 6)):
             called = random.randrange(8)
-            returned = None if random.random() < 0.2 else called + random.randrange(1, 5)
+            returned = None if random.random() < unknown else called + random.randrange(1, 5)
             kind = random.choice(["read", "write", "cas"])
-            argument = {"read": None, "write": random.randrange(2), "cas": (random.choice([None, 0, 1]), 1)}[kind]
-            result = {"read": random.choice([None, 0, 1]), "write": None, "cas": random.random() < 0.5}[kind]
+            old, new = random.choice([None, *range(values)]), random.randrange(values)
+            argument = {"read": None, "write": new, "cas": (old, new)}[kind]
+            result = {"read": old, "write": None, "cas": random.random() < 0.5}[kind]
             operations.append(op(kind, argument, result, called, returned))
         expected = by_trying_all(operations)
         answers.append(expected)

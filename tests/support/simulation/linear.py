@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 __all__ = ["Operation", "is_linearizable"]
 
+_UNSEEN = object()
+"""In place of each value that no operation has read or expects: nothing tells them apart."""
 
-@dataclass
+
+@dataclass(eq=False)
 class Operation:
     """``kind`` is read, write or cas; a cas has ``(expected, new)`` as argument, and whether it wrote as result.
 
@@ -34,30 +37,62 @@ def _after(state, operation):
     return not known or operation.result == succeeds, new if succeeds else state
 
 
+def _writes(operation):
+    """Whether an operation of known outcome has written."""
+    return operation.kind == "write" or (operation.kind == "cas" and operation.result)
+
+
+def _simplified(operations):
+    """Return the operations that explain something, by the time of their call, with one value for all unseen ones."""
+    operations = [o for o in operations if o.kind != "read" or o.returned is not None]
+    seen = {o.result if o.kind == "read" else o.argument[0] for o in operations if o.kind != "write"}
+
+    def simple(operation):
+        if operation.kind == "cas":
+            expected, new = operation.argument
+            return replace(operation, argument=(expected, new if new in seen else _UNSEEN))
+        return operation if operation.argument in seen else replace(operation, argument=_UNSEEN)
+
+    return sorted(map(simple, operations), key=lambda o: o.called)
+
+
+def _steps(operations, done, state):
+    """Return (index, the register afterwards) of each operation that is worth trying next, the most likely last."""
+    pending = [(i, o) for i, o in enumerate(operations) if not done >> i & 1]
+    # What begins after something returned has to wait for it, as have all that begin later.
+    horizon = min(o.returned for _, o in pending if o.returned is not None)
+    known, unknown = [], {}
+    for i, operation in pending:
+        if operation.called > horizon:
+            break
+        possible, after = _after(state, operation)
+        if operation.returned is None:  # it stays ready for ever: of those that do the same, one is as good as another
+            unknown.setdefault((operation.kind, operation.argument), (i, after))
+        elif possible and not _writes(operation):
+            return [(i, after)]  # what writes nothing can go first: whatever comes later comes as well after it
+        elif possible:
+            known.append((i, after))
+    return [*unknown.values(), *sorted(known, key=lambda step: -operations[step[0]].returned)]
+
+
 def is_linearizable(operations, initial=None):
-    """Whether some order explains every result, and puts each operation between its call and its return."""
-    # A read without an answer explains nothing.
-    operations = sorted((o for o in operations if o.kind != "read" or o.returned is not None), key=lambda o: o.called)
-    returns = [float("inf") if o.returned is None else o.returned for o in operations]
-    everything = sum(1 << i for i, o in enumerate(operations) if o.returned is not None)
-    seen = set()
+    """Whether some order explains every result, and puts each operation between its call and its return.
+
+    Operations of unknown outcome need not be used, so who has reached the same point with fewer of them can do all that
+    the other can. Without that rule each of them doubles the time that it takes to leave a dead end.
+    """
+    operations = _simplified(operations)
+    known = sum(1 << i for i, o in enumerate(operations) if o.returned is not None)
+    reached = {}
     stack = [(0, initial)]
     while stack:
-        done, state = stack.pop()
-        if done & everything == everything:
+        before, state = stack.pop()
+        if before & known == known:
             return True
-        if (done, state) in seen:
-            continue
-        seen.add((done, state))
-        pending = [i for i in range(len(operations)) if not done >> i & 1]
-        horizon = min(returns[i] for i in pending)
-        # What begins after something returned has to wait for it, as have all that begin later.
-        ready = [i for i in pending if operations[i].called <= horizon]
-        steps = [(i, after) for i in ready for possible, after in [_after(state, operations[i])] if possible]
-        idle = [i for i, after in steps if after == state and operations[i].returned is not None]
-        if idle:  # what changes nothing can go first: whatever comes later comes as well after it
-            stack.append((done | 1 << idle[0], state))
-            continue
-        # The one that returned first is tried first.
-        stack += [(done | 1 << i, after) for i, after in sorted(steps, key=lambda step: -returns[step[0]])]
+        for i, after in _steps(operations, before, state):
+            done = before | 1 << i
+            ways = reached.setdefault((done & known, after), [])
+            if not any(way & done == way for way in ways):
+                ways.append(done)
+                stack.append((done, after))
     return False
