@@ -7,7 +7,7 @@ import sys
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.checks import duration
 from orbit_net.errors import ConfigurationError
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
 __all__ = ["VirtualClock", "virtual_time"]
+
+_GRAIN: Final = 2.0**-20
+"""Seconds of which the first instant of virtual time is a multiple: up to 2**33 s a float has all of its bits."""
 
 
 class VirtualClock:
@@ -60,6 +63,9 @@ async def virtual_time(*, patience: float | timedelta = 0.0) -> AsyncIterator[No
     keepalives of hours take microseconds, in their order. Sockets and threads need real time, of which ``patience``
     seconds are given before each jump. Deadlines of scopes around the block pass as well.
 
+    It begins less than a microsecond ahead, at an instant to which whole seconds, halves and quarters add without
+    rounding: after ``sleep(5)`` it is exactly 5 s later, however long the machine has been up.
+
     The event loop that runs is changed: on asyncio it must be one of the standard library, or
     :class:`ConfigurationError` says so. Its clock never goes back, and goes on from there afterwards.
     """
@@ -72,11 +78,18 @@ async def virtual_time(*, patience: float | timedelta = 0.0) -> AsyncIterator[No
     clock = _clock_of_trio()
     before = clock.autojump_threshold, clock.rate
     clock.autojump_threshold, clock.rate = seconds, 0.0
+    if before[1]:  # it was running
+        clock.jump(_round_instant(clock.current_time()) - clock.current_time())
     try:
         with _stopped_by(clock.current_time):
             yield
     finally:
         clock.autojump_threshold, clock.rate = before
+
+
+def _round_instant(now: float) -> float:
+    """Return the next instant without the last bits, which a sum would lose when it passes a power of two."""
+    return math.ceil(now / _GRAIN) * _GRAIN
 
 
 @contextmanager
@@ -116,7 +129,7 @@ class _Jumping:
         self._real = partial(type(loop).time, loop)
         self._patience = patience
         self._before = selector.select, loop.time, loop._clock_resolution  # noqa: SLF001 - as the selector
-        self._clock = loop.time if isinstance(loop.time, VirtualClock) else VirtualClock(loop.time())
+        self._clock = loop.time if isinstance(loop.time, VirtualClock) else VirtualClock(_round_instant(loop.time()))
 
     def __enter__(self) -> None:
         self._loop.time = self._clock

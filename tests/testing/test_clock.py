@@ -63,6 +63,17 @@ async def test_time_stands_still_while_a_task_runs():
         assert anyio.current_time() - began == pytest.approx(0.01, abs=1e-6)
 
 
+async def test_seconds_pass_without_rounding():
+    """Though the clock passes powers of two, at each of which a float loses one more of its last bits."""
+    async with virtual_time():
+        first = math.frexp(anyio.current_time() + 10)[1]
+        for power in range(first, 28):
+            await anyio.sleep(2**power - math.ceil(anyio.current_time()) - 1)
+            began = anyio.current_time()
+            await anyio.sleep(5.25)
+            assert anyio.current_time() - began == 5.25
+
+
 async def test_deadlines_of_calls(no_real_time):
     """A call that takes an hour is answered, unless it has half an hour only."""
     async with virtual_time(), ChannelFor([Sleepy()], RawCodec()) as channel:
