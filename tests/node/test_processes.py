@@ -83,6 +83,12 @@ class Processes:
         process.send_signal(number)
         return await anyio.to_thread.run_sync(process.wait)
 
+    async def restart(self, name):
+        """Have a node leave in order, and start it again."""
+        assert await self.end(name, signal.SIGTERM) == 0
+        self.start(name)
+        await self.ready(name)
+
     def close(self):
         """End what is left."""
         for process in self._running.values():
@@ -92,6 +98,10 @@ class Processes:
     def log(self, name):
         """Return what a node has logged."""
         return (self._folder / f"{name}.log").read_text("utf-8")
+
+    def has_handed_over(self):
+        """Whether a node has led when it left, and has found a successor."""
+        return any("leads now" in self.log(name) for name in self.targets)
 
 
 @asynccontextmanager
@@ -143,9 +153,12 @@ async def test_three_processes(tmp_path):
                 counts = await rolling_restart(processes, [client, other], channel)
             assert (len(counts), min(counts.values()) > 0) == (CALLERS, True)
             assert await teller.invoke("balances", purses) == balances
-            logs = [processes.log(name) for name in processes.targets]
-            assert all("leaves: calls done" in log for log in logs)
-            assert any("leads now" in log for log in logs), "no leader has handed over"
+            assert all("leaves: calls done" in processes.log(name) for name in processes.targets)
+            # A leader that hears nobody steps down, and the next may be one that has had its turn: then none has left.
+            for _ in range(2):
+                if not processes.has_handed_over():
+                    await processes.restart(await leader(channel))
+            assert processes.has_handed_over(), "no leader has handed over"
 
 
 def listed(targets):
@@ -173,8 +186,6 @@ async def rolling_restart(processes, clients, channel):
         for number in range(CALLERS):
             callers.start_soon(call, number)
         for name in processes.targets:
-            assert await processes.end(name, signal.SIGTERM) == 0
-            processes.start(name)
-            await processes.ready(name)
+            await processes.restart(name)
         stopping.set()
     return counts

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -60,6 +60,17 @@ async def all_of(target, *, without=frozenset()):
     return found
 
 
+async def until_nobody_listens(target):
+    """Make calls until a connection is refused: each process hears of a signal when it has its turn."""
+    with anyio.fail_after(HANG):
+        while True:
+            try:
+                await ask(target)
+            except RpcError as error:
+                if "Connection refused" in str(error):
+                    return
+
+
 def ended(process):
     """Wait for the program; return its exit status, its output and its log."""
     output, errors = process.communicate(timeout=HANG)
@@ -89,18 +100,19 @@ def test_calls_under_way_are_finished(anyio_backend):
     with program(anyio_backend) as (process, target):
 
         async def main():
-            answers = []
-
-            async def call():
-                answers.append(await ask(target, 1.0))
-
-            async with Channel(target, codec=RawCodec()) as channel, anyio.create_task_group() as tasks:
-                await EchoStub(channel).unary(b"0", timeout=HANG)
-                for _ in range(6):
-                    tasks.start_soon(call)
-                answers.append(await EchoStub(channel).unary(b"0.5", timeout=HANG))
+            async with AsyncExitStack() as stack:
+                calls = []
+                for _ in range(7):
+                    channel = await stack.enter_async_context(Channel(target, codec=RawCodec()))
+                    call = await stack.enter_async_context(EchoStub(channel).chat(timeout=HANG))
+                    await call.send_message(b"begun")
+                    assert await call.recv_message() == b"begun"
+                    calls.append(call)
                 process.send_signal(signal.SIGTERM)
-            assert len(answers) == 7
+                await until_nobody_listens(target)
+                for call in calls:
+                    await call.send_message(b"last", end=True)
+                    assert [answer async for answer in call] == [b"last"]
             with pytest.raises(RpcError) as caught:
                 await ask(target)
             assert caught.value.status is Status.UNAVAILABLE
