@@ -6,8 +6,10 @@ import sys
 
 import anyio
 import pytest
+from anyio.streams.buffered import BufferedByteReceiveStream
 
 from support.operators import made_up_cluster
+from support.patience import HANG
 from support.terminal import Terminal
 
 # The command has an event loop of its own, which is the same whatever the nodes run on.
@@ -76,12 +78,13 @@ async def test_json():
         assert [(node["name"], node["answers"]) for node in found["nodes"]] == [("node-1", True), ("node-2", True)]
         assert found["nodes"][0]["traffic"]["calls"] == 100
         async with await anyio.open_process([*COMMAND, "top", *options]) as process:
-            received = b""
-            while received.count(b"\n") < 3:
-                received += await process.stdout.receive()
+            lines, leaders = BufferedByteReceiveStream(process.stdout), []
+            with anyio.fail_after(HANG):
+                while leaders[-3:] != ["node-1"] * 3:  # it prints before the first node has answered too
+                    leaders.append(json.loads(await lines.receive_until(b"\n", 1 << 20))["leader"])
             process.terminate()
             assert await process.wait() == 0
-        assert json.loads(received.splitlines()[-2])["leader"] == "node-1"
+        assert {*leaders} <= {None, "node-1"}
 
 
 async def test_mistakes_are_lines():
