@@ -76,15 +76,15 @@ async def virtual_time(*, patience: float | timedelta = 0.0) -> AsyncIterator[No
             yield
         return
     clock = _clock_of_trio()
-    before = clock.autojump_threshold, clock.rate
+    threshold, rate = clock.autojump_threshold, clock.rate
     clock.autojump_threshold, clock.rate = seconds, 0.0
-    if before[1]:  # it was running
+    if rate:  # it was running
         clock.jump(_round_instant(clock.current_time()) - clock.current_time())
     try:
         with _stopped_by(clock.current_time):
             yield
     finally:
-        clock.autojump_threshold, clock.rate = before
+        clock.autojump_threshold, clock.rate = threshold, rate
 
 
 def _round_instant(now: float) -> float:
