@@ -84,7 +84,7 @@ async def test_json():
                     leaders.append(json.loads(await lines.receive_until(b"\n", 1 << 20))["leader"])
             process.terminate()
             assert await process.wait() == 0
-        assert {*leaders} <= {None, "node-1"}
+        assert leaders == [None] * (len(leaders) - 3) + ["node-1"] * 3
 
 
 async def test_mistakes_are_lines():

@@ -154,10 +154,6 @@ async def test_three_processes(tmp_path):
             assert (len(counts), min(counts.values()) > 0) == (CALLERS, True)
             assert await teller.invoke("balances", purses) == balances
             assert all("leaves: calls done" in processes.log(name) for name in processes.targets)
-            # A leader that hears nobody steps down, and the next may be one that has had its turn: then none has left.
-            for _ in range(2):
-                if not processes.has_handed_over():
-                    await processes.restart(await leader(channel))
             assert processes.has_handed_over(), "no leader has handed over"
 
 
@@ -187,5 +183,9 @@ async def rolling_restart(processes, clients, channel):
             callers.start_soon(call, number)
         for name in processes.targets:
             await processes.restart(name)
+        # A leader that hears nobody steps down, and the next may be one that has had its turn: then none has left.
+        for _ in range(2):
+            if not processes.has_handed_over():
+                await processes.restart(await leader(channel))
         stopping.set()
     return counts

@@ -44,7 +44,7 @@ def test_a_dead_end_is_left_whatever_is_unknown(last, expected):
     """What shows the order of two writes comes after a hundred of unknown outcome: their subsets are not tried."""
     operations = [op("write", "first", None, 0, 1), op("write", "second", None, 0, 2)]
     operations += [op("write", number, None, 3, None) for number in range(100)]
-    for number in range(40):  # nothing tells these from the others before they are read, at the very end
+    for number in range(40):  # forty are read in the end, or the checker would take them all for one value
         operations.append(op("read", None, number, 10 + 2 * number, 11 + 2 * number))
     operations.append(op("read", None, last, 4, 5))
     assert is_linearizable(operations) is expected

@@ -5,12 +5,13 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 
 import anyio
 import pytest
+from anyio.abc import SocketAttribute
 
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
@@ -45,10 +46,10 @@ def program(backend, *, broken="nowhere", address="127.0.0.1:0"):
         process.communicate()
 
 
-async def ask(target, seconds=0.0):
+async def ask(target, wait="0"):
     """Make one call over a connection of its own; return the process that has answered."""
     async with Channel(target, codec=RawCodec()) as channel:
-        return int(await EchoStub(channel).unary(str(seconds).encode(), timeout=HANG))
+        return int(await EchoStub(channel).unary(wait.encode(), timeout=HANG))
 
 
 async def all_of(target, *, without=frozenset()):
@@ -62,13 +63,28 @@ async def all_of(target, *, without=frozenset()):
 
 async def until_nobody_listens(target):
     """Make calls until a connection is refused: each process hears of a signal when it has its turn."""
+    errors = []
     with anyio.fail_after(HANG):
-        while True:
+        while not errors or "Connection refused" not in str(errors[-1]):
             try:
                 await ask(target)
             except RpcError as error:
-                if "Connection refused" in str(error):
-                    return
+                errors.append(error)
+    assert {error.status for error in errors} == {Status.UNAVAILABLE}, errors
+
+
+@asynccontextmanager
+async def unary_calls(target, count):
+    """Inside, the handlers of so many unary calls have begun and wait; behind it they have answered."""
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listening, AsyncExitStack() as stack:
+        [listener] = listening.listeners
+        async with anyio.create_task_group() as tasks:
+            for _ in range(count):
+                tasks.start_soon(ask, target, f"port {listener.extra(SocketAttribute.local_port)}")
+            gates = [await stack.enter_async_context(await listener.accept()) for _ in range(count)]
+            yield
+            for gate in gates:
+                await gate.send(b".")
 
 
 def ended(process):
@@ -108,8 +124,9 @@ def test_calls_under_way_are_finished(anyio_backend):
                     await call.send_message(b"begun")
                     assert await call.recv_message() == b"begun"
                     calls.append(call)
-                process.send_signal(signal.SIGTERM)
-                await until_nobody_listens(target)
+                async with unary_calls(target, 7):
+                    process.send_signal(signal.SIGTERM)
+                    await until_nobody_listens(target)
                 for call in calls:
                     await call.send_message(b"last", end=True)
                     assert [answer async for answer in call] == [b"last"]

@@ -1,7 +1,7 @@
 """A program that serves with several processes: ``worker_program.py BACKEND ADDRESS``.
 
-Each call waits as long as it says, and gives the process that has served it. While there is the file that the variable
-``BROKEN`` names, no process comes to serve.
+Each call waits as long as it says, or for a byte from the port that it names (``port 1234``), and gives the process
+that has served it. While there is the file that the variable ``BROKEN`` names, no process comes to serve.
 """
 
 import logging
@@ -22,7 +22,11 @@ class Slow(Echo):
 
     async def unary(self, request):
         """Tell who serves."""
-        await anyio.sleep(float(request))
+        if request.startswith(b"port "):
+            async with await anyio.connect_tcp("127.0.0.1", int(request.removeprefix(b"port "))) as gate:
+                await gate.receive()
+        else:
+            await anyio.sleep(float(request))
         return str(os.getpid()).encode()
 
 
