@@ -153,7 +153,6 @@ async def test_three_processes(tmp_path):
                 counts = await rolling_restart(processes, [client, other], channel)
             assert (len(counts), min(counts.values()) > 0) == (CALLERS, True)
             assert await teller.invoke("balances", purses) == balances
-            assert all("leaves: calls done" in processes.log(name) for name in processes.targets)
             assert processes.has_handed_over(), "no leader has handed over"
 
 
@@ -183,6 +182,7 @@ async def rolling_restart(processes, clients, channel):
             callers.start_soon(call, number)
         for name in processes.targets:
             await processes.restart(name)
+        assert all("leaves: calls done" in processes.log(name) for name in processes.targets)
         # A leader that hears nobody steps down, and the next may be one that has had its turn: then none has left.
         for _ in range(2):
             if not processes.has_handed_over():
