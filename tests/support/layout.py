@@ -13,6 +13,7 @@ MODULES = sorted(ROOT.rglob("*.py"))
 RANKS = {
     "containment": 0,
     "context": 0,
+    "deprecation": 0,
     "event_loop": 0,
     "json_text": 0,
     "late_names": 0,
