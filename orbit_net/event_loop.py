@@ -5,6 +5,8 @@ anyio finds out anew each time which loop that is; who asks often asks here once
 
 from __future__ import annotations
 
+import inspect
+import signal
 import sys
 from contextlib import suppress
 from contextvars import copy_context
@@ -25,6 +27,8 @@ __all__ = [
     "block_of_this_task",
     "clock",
     "home",
+    "is_default_interrupt_handler",
+    "is_main_task",
     "is_over",
     "loop_caller",
     "running_loop",
@@ -105,6 +109,30 @@ def running_loop() -> Any:
             raise
         return loop
     return getattr(token, "native_token", token)  # the loop itself before anyio 4.11
+
+
+def is_main_task() -> bool:
+    """Return whether the current task is the one that ``asyncio.run``, ``anyio.run`` or ``trio.run`` was given."""
+    if not hasattr(running_loop(), "create_task"):
+        return anyio.get_current_task().parent_id == id(sys.modules["trio"].lowlevel.current_root_task())
+    # asyncio has no function for this, but a task runs on the stack of the call Runner.run(coro) that drives its loop.
+    run = sys.modules["asyncio"].Runner.run.__code__
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code is not run:
+        frame = frame.f_back
+    return frame is not None and frame.f_locals["coro"] is anyio.get_current_task().coro
+
+
+def is_default_interrupt_handler(handler: object) -> bool:
+    """Return whether a SIGINT handler is Python's, or the substitute that ``asyncio.run`` or ``trio.run`` installs."""
+    if handler is signal.default_int_handler:
+        return True
+    if hasattr(running_loop(), "create_task"):
+        owner = getattr(handler.func if isinstance(handler, partial) else handler, "__self__", None)
+        return isinstance(owner, sys.modules["asyncio"].Runner)
+    # The only other handlers that trio installs are those of a signal receiver, which is the program's own.
+    package = (getattr(handler, "__module__", None) or "").partition(".")[0]
+    return package == "trio" and "open_signal_receiver" not in getattr(handler, "__qualname__", "")
 
 
 class Home:

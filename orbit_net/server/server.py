@@ -202,10 +202,11 @@ class Server(Openable):
         """Serve on ``address`` until the server is closed or has drained.
 
         One of ``signals`` drains the server, within ``grace`` seconds, and a second one ends it at once; then this
-        returns. Without ``signals`` these are SIGINT and SIGTERM where the main task of the program awaits this, in
-        :func:`asyncio.run`, :func:`anyio.run` or ``trio.run``, and neither has a handler of the program's own; anywhere
-        else there are none, and KeyboardInterrupt is raised where it always is. ``()`` is for none. Outside the main
-        thread, which alone gets signals, naming some raises :class:`ConfigurationError`.
+        returns. ``()`` watches none. Outside the main thread, naming any raises :class:`ConfigurationError`.
+
+        By default, signals are watched only if the main task of :func:`asyncio.run`, :func:`anyio.run` or ``trio.run``
+        awaits this and the program neither handles nor ignores SIGTERM. They are then SIGTERM, and SIGINT unless the
+        program handles or ignores it.
 
         With ``await task_group.start(server.serve, address)`` the start returns the targets that reach it.
         Cancellation only ends the waiting: what listens belongs to the server's block.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import signal
 import socket
@@ -14,6 +13,7 @@ import anyio
 
 from orbit_net.checks import bad, duration
 from orbit_net.errors import ConfigurationError
+from orbit_net.event_loop import is_default_interrupt_handler, is_main_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -24,8 +24,6 @@ __all__ = ["SignalWatch", "StoppableServer", "check_thread", "serve_until_stoppe
 _log: Final = logging.getLogger("orbit_net.server")
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-_RUNNERS: Final = frozenset({"asyncio.runners", "anyio._backends._asyncio", "trio._core._ki"})
-"""Where the handlers of SIGINT come from that an event loop installs by itself to raise KeyboardInterrupt."""
 
 
 class StoppableServer(Protocol):
@@ -77,8 +75,7 @@ async def serve_until_stopped(
     """
     seconds = duration("grace", grace, zero=True, endless=True)
     if signals is None:
-        # Inside a program of others, Ctrl-C is theirs.
-        signals = _SIGNALS if _is_program() else ()
+        signals = _default_signals()
     if not signals:
         started()
         await server.wait_closed()
@@ -112,22 +109,18 @@ def check_thread(what: str) -> None:
         raise ConfigurationError(f"{what} is in the thread {thread.name!r}; signals reach the main thread only")
 
 
-def _is_program() -> bool:
-    """Whether the task that asks is all that the process is there for, and signals are at their defaults.
+def _default_signals() -> tuple[signal.Signals, ...]:
+    """Return the signals that :meth:`Server.serve` watches when the caller names none.
 
-    The loop's own handler of SIGINT tells: a program that has one of its own, a test runner and a notebook run
-    without it, and so does a loop in another thread.
+    Only the program's main task watches any: a drain in another task would not end the process. A program that handles
+    or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or if it is ignored, as
+    it is in the background jobs of a shell script.
     """
-    if threading.current_thread() is not threading.main_thread():
-        return False
-    handler: Any = _handler_of(signal.SIGINT)
-    function = handler.func if isinstance(handler, functools.partial) else handler
-    if getattr(function, "__module__", None) not in _RUNNERS or _handler_of(signal.SIGTERM) != signal.SIG_DFL:
-        return False
-    current = anyio.get_current_task()
-    if isinstance(handler, functools.partial):
-        return id(handler.keywords.get("main_task")) == current.id
-    return current.parent_id == anyio.get_running_tasks()[0].id  # trio's first task has started the program's
+    if threading.current_thread() is not threading.main_thread() or not is_main_task():
+        return ()
+    if _handler_of(signal.SIGTERM) != signal.SIG_DFL:
+        return ()
+    return _SIGNALS if is_default_interrupt_handler(_handler_of(signal.SIGINT)) else (signal.SIGTERM,)
 
 
 _wait_readable: Final[Any] = getattr(anyio, "wait_readable", None) or anyio.wait_socket_readable

@@ -91,6 +91,29 @@ def test_a_plain_serve_ends_in_order(program, number, start):
     assert ended(process) == (0, ["restored", "end"], "")
 
 
+@pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
+@pytest.mark.parametrize("handler", ["signal.SIG_IGN", "signal.SIG_DFL", "lambda *_: None"])
+def test_sigterm_drains_whatever_the_handler_of_sigint(program, anyio_backend, handler, start):
+    """A shell script starts its background jobs with SIGINT ignored; an open call still gets its response."""
+    process, target = program(start=f"signal.signal(signal.SIGINT, {handler})\n{start}")
+    assert anyio.run(call_across, signal.SIGTERM, process, target, backend=anyio_backend) == [b"0.2"]
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+async def call_across(number, process, target):
+    """Send a signal while a call is open; return the call's outcome in a list."""
+    answers = []
+
+    async def ask():
+        answers.append(await call(target, 0.2))
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(ask)
+        assert await anyio.to_thread.run_sync(process.stdout.readline) == "called\n"
+        process.send_signal(number)
+    return answers
+
+
 async def call(target, seconds):
     """Make a call that takes so long; return its answer, or the error."""
     async with Channel(target, codec=RawCodec()) as channel:
@@ -103,20 +126,7 @@ async def call(target, seconds):
 def test_calls_under_way_are_finished(program, anyio_backend):
     """The signal drains; a call that has begun gets its answer."""
     process, target = program()
-
-    async def main():
-        answers = []
-
-        async def ask():
-            answers.append(await call(target, 0.5))
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(ask)
-            assert await anyio.to_thread.run_sync(process.stdout.readline) == "called\n"
-            process.send_signal(signal.SIGINT)
-        assert answers == [b"0.5"]
-
-    anyio.run(main, backend=anyio_backend)
+    assert anyio.run(call_across, signal.SIGINT, process, target, backend=anyio_backend) == [b"0.2"]
     assert ended(process) == (0, ["restored", "end"], "")
 
 
