@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from orbit_net.cli.application import COMMANDS
+from orbit_net.extras import install_command
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,7 +30,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from orbit_net.cli.command_group import run  # noqa: PLC0415 - it needs the extra, and generators do not
         except ModuleNotFoundError as error:
             if command is not None:
-                text = f'orbit-net {arguments[0]}: {error.name} is missing: pip install "orbit-net[cli]"'
+                text = f"orbit-net {arguments[0]}: {error.name} is missing: {install_command('cli')}"
                 print(text, file=sys.stderr)
                 return 1
         else:

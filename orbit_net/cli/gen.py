@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from orbit_net.extras import install_command
 from orbit_net.printable import printable
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ def run(options: argparse.Namespace) -> int:
         # The compiler is an extra, and no other subcommand needs it.
         from orbit_net.compiler import CompileError, compile_protos  # noqa: PLC0415
     except ModuleNotFoundError as error:
-        return _report([f"orbit-net gen: {error.name} is missing: pip install 'orbit-net[compiler]'"])
+        return _report([f"orbit-net gen: {error.name} is missing: {install_command('compiler')}"])
     name = Path(os.path.abspath(options.out)).name
     if not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
         text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"

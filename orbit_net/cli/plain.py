@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import orbit_net
 from orbit_net.cli.application import COMMANDS
 from orbit_net.cli.failure import report
+from orbit_net.extras import install_command
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -54,4 +55,4 @@ def options_of(name: str) -> list[argparse.Action]:
 
 def _others() -> str:
     names = ", ".join(name for name, command in COMMANDS.items() if not command.is_plain)
-    return f'With pip install "orbit-net[cli]" there are also: {names}.'
+    return f"After {install_command('cli')} there are also: {names}."

@@ -12,6 +12,7 @@ import anyio
 import typer
 
 from orbit_net.cli.failure import Failure
+from orbit_net.extras import install_command
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.node.application import find_application, new_node
 from orbit_net.node.keys import KEYS, REQUIRED
@@ -56,7 +57,7 @@ def run(
       orbit-net serve bank:Account --config a.toml --loop trio
     """
     if find_spec(loop) is None:
-        raise Failure("trio is not installed: pip install 'orbit-net[trio]'", 2)
+        raise Failure(f"trio is not installed: {install_command('trio')}", 2)
     if reload:
         return _reload(config)
     found = None if application is None else find_application(application)

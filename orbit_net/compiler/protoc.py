@@ -8,6 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from orbit_net.extras import install_command
+
 from .common_protos import common_protos
 from .complaints import read_complaints
 from .errors import CompileError, Mistake
@@ -29,7 +31,7 @@ def read_protos(inputs: Inputs) -> list[bytes]:
     Raises CompileError with what protoc says of the files, a mistake for each that they have.
     """
     if importlib.util.find_spec("grpc_tools") is None:
-        raise CompileError("protoc is missing: pip install 'orbit-net[compiler]'")
+        raise CompileError(f"protoc is missing: {install_command('compiler')}")
     with tempfile.TemporaryDirectory() as directory:
         output = Path(directory, "descriptors")
         # In a file: on Windows, a command line has room for some hundred names.

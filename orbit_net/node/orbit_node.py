@@ -11,6 +11,7 @@ import anyio
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.checks import instance
 from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.extras import install_command
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
 from orbit_net.node.config import NodeConfig
 from orbit_net.node.directories import PeerDirectory
@@ -311,5 +312,5 @@ def _new_page(address: str | None, metrics: Metrics) -> MetricsServer | None:
     try:
         from orbit_net.telemetry.prometheus import metrics_server  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
-        raise ConfigurationError(f"telemetry.metrics needs {error.name}: pip install 'orbit-net[prometheus]'") from None
+        raise ConfigurationError(f"telemetry.metrics needs {error.name}: {install_command('prometheus')}") from None
     return metrics_server(address, metrics=metrics)

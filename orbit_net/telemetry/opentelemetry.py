@@ -1,10 +1,12 @@
 """Traces and metrics by OpenTelemetry: with the extra ``otel``, which is its API alone. The SDK is the program's."""
 
+from orbit_net.extras import install_command
+
 try:
     from orbit_net.telemetry.measurements import Measurements
     from orbit_net.telemetry.traces import Traces
 except ModuleNotFoundError as error:
-    text = f"{error.name} is missing: pip install 'orbit-net[otel]'"
+    text = f"{error.name} is missing: {install_command('otel')}"
     raise ModuleNotFoundError(text, name=error.name) from None
 
 __all__ = ["Measurements", "Traces"]

@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING, Final, Self
 
 from anyio.lowlevel import checkpoint
 
+from orbit_net.extras import install_command
+
 try:
     from prometheus_client import REGISTRY, generate_latest
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
     from prometheus_client.registry import Collector
     from prometheus_client.utils import floatToGoString
 except ModuleNotFoundError as error:
-    text = f"{error.name} is missing: pip install 'orbit-net[prometheus]'"
+    text = f"{error.name} is missing: {install_command('prometheus')}"
     raise ModuleNotFoundError(text, name=error.name) from None
 
 from orbit_net.observe.histogram import Histogram

@@ -82,7 +82,7 @@ def test_without_the_extra():
     for name in others:
         done = without_typer(name)
         assert (done.returncode, done.stdout) == (1, "")
-        assert done.stderr == f'orbit-net {name}: typer is missing: pip install "orbit-net[cli]"\n'
+        assert done.stderr == f"orbit-net {name}: typer is missing: pip install '/path/to/orbit_net[cli]'\n"
 
 
 def test_a_dataclass_stands_for_its_options(command, capsys):

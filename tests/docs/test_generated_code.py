@@ -41,7 +41,7 @@ def _written(folder):
 def test_the_commands(run, tmp_path):
     """They work one after the other; the program says hello, and the plugin changes nothing."""
     install, generate, program, on_path, check, buf, protoc = COMMANDS
-    assert install == "pip install 'orbit-net[compiler]'"
+    assert install == "pip install '/path/to/orbit_net[compiler]'"
     assert buf == "buf generate"
     assert "generated/greeter/services.py" in run(generate).split()
     assert run(program) == "Hello, you\n"

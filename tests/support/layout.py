@@ -15,6 +15,7 @@ RANKS = {
     "context": 0,
     "deprecation": 0,
     "event_loop": 0,
+    "extras": 0,
     "json_text": 0,
     "late_names": 0,
     "log_gate": 0,

@@ -16,4 +16,5 @@ def test_a_missing_extra(module, needs, extra):
     """The last line of the traceback says what to install."""
     program = f"import sys; sys.modules[{needs!r}] = None; import orbit_net.telemetry.{module}"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=HANG, check=False)
-    assert done.stderr.splitlines()[-1] == f"ModuleNotFoundError: {needs} is missing: pip install 'orbit-net[{extra}]'"
+    remedy = f"pip install '/path/to/orbit_net[{extra}]'"
+    assert done.stderr.splitlines()[-1] == f"ModuleNotFoundError: {needs} is missing: {remedy}"
