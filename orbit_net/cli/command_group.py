@@ -33,7 +33,7 @@ def run(arguments: Sequence[str]) -> int:
 def _application() -> typer.Typer:
     # Without rich in the help: it would take as long to load as a probe may take in all, and examples are to be copied.
     app = typer.Typer(cls=_CommandGroup, no_args_is_help=True, rich_markup_mode=None, help="Tools of orbit_net.")
-    app.callback()(_root)
+    app.callback(context_settings={"help_option_names": ["-h", "--help"]})(_root)
     for name, command in COMMANDS.items():
         app.command(name, help=command.help)(_listed)
     return app

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
@@ -26,6 +27,7 @@ from orbit_net.client.settings import ChannelSettings
 from orbit_net.client.transport_factory import chosen_credentials, chosen_resolver, transport_for
 from orbit_net.codec import Codec, content_type_of
 from orbit_net.context import inherited_deadline
+from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import ConfigurationError
 from orbit_net.interceptor import compose
 from orbit_net.net import ENVIRONMENT, Timers, without_credentials
@@ -96,6 +98,18 @@ class Channel(compat.CallMaker, Openable):
         async with Channel("localhost:50051") as channel:
             reply = await GreeterStub(channel).say(Hello(name="Ada"), timeout=1.0)
     """
+
+    # Deprecated names.
+    line = RenamedMember("transport")
+    retrying = RenamedMember("retries")
+    chain = RenamedMember("context.chain")
+    listeners = RenamedMember("context.events.listeners")
+    decode_details = RenamedMember("context.events.decode_details")
+    dispatch_request = RenamedMember("context.events.dispatch_request")
+    dispatch_message = RenamedMember("context.events.dispatch_message")
+    dispatch_reply = RenamedMember("context.events.dispatch_reply")
+    dispatch_initial_metadata = RenamedMember("context.events.dispatch_initial_metadata")
+    dispatch_trailing_metadata = RenamedMember("context.events.dispatch_trailing_metadata")
 
     def __init__(
         self,
@@ -289,10 +303,18 @@ class Channel(compat.CallMaker, Openable):
         """What turns messages into bytes."""
         return self.context.codec
 
+    @codec.setter
+    def codec(self, codec: AnyCodec) -> None:
+        self.context = replace(self.context, codec=codec)
+
     @property
     def service_config(self) -> ServiceConfig:
         """The service config of the moment: the resolver's, or the channel's own where that has none."""
         return self._methods.config
+
+    @service_config.setter
+    def service_config(self, config: ServiceConfig) -> None:
+        self._configure(config)
 
     @property
     def hedging(self) -> HedgeTally:

@@ -11,6 +11,7 @@ from orbit_net.checks import bad, remaining, timeout_of
 from orbit_net.client.call_options import CallOptions
 from orbit_net.client.response_stream import Conversation, ResponseStream
 from orbit_net.client.unary_call import UnaryCall, mark_as_awaited, reply_to
+from orbit_net.deprecation import DeprecatedMember
 from orbit_net.errors import MessageTypeError
 
 if TYPE_CHECKING:
@@ -28,11 +29,37 @@ Reply = TypeVar("Reply")
 _OPTIONS: Final = frozenset(CallOptions.__annotations__)
 
 
+def _option(name: str, default: Any = None) -> DeprecatedMember:
+    """Return the deprecated attribute that reads and sets one option of a stub."""
+
+    def read(stub: Stub) -> Any:
+        return vars(stub).get("_options", {}).get(name, default)
+
+    def write(stub: Stub, value: Any) -> None:
+        if name == "timeout" and value is not None:
+            value = timeout_of(value)
+        # A new dict, because a copy of the stub shares the old one. A subclass may assign before Stub.__init__().
+        options: Any = {**vars(stub).get("_options", {}), name: value}
+        vars(stub)["_options"] = _given(name, options)
+
+    return DeprecatedMember(read, write, use=f"having({name}=...)")
+
+
 class Stub:
     """Calls of one service on one channel.
 
     The options hold for every call that does not say otherwise: :class:`~orbit_net.client.CallOptions`.
     """
+
+    # Hidden from type checkers, because a generated stub may have an rpc with one of these names.
+    if not TYPE_CHECKING:
+        timeout = _option("timeout")
+        deadline = _option("deadline")
+        metadata = _option("metadata")
+        compression = _option("compression")
+        wait_for_ready = _option("wait_for_ready")
+        retry = _option("retry", default=True)
+        hash_key = _option("hash_key")
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

@@ -16,6 +16,7 @@ import anyio
 
 from orbit_net.client.connectivity import Connectivity
 from orbit_net.client.dialing import Dialer, Farewell
+from orbit_net.deprecation import RenamedMember, renamed_keywords
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 from orbit_net.observe.topics import observed
 from orbit_net.tasks import Signal
@@ -41,6 +42,7 @@ It drained while the connection waited to be accepted; another server, or its su
 """
 
 
+@renamed_keywords(ways="routes")
 class Subchannel:
     """At most one usable connection, and the calls that wait for it.
 
@@ -76,6 +78,13 @@ class Subchannel:
         "route",
         "routes",
     )
+
+    # Deprecated names.
+    error = RenamedMember("last_error")
+    trouble = RenamedMember("last_error")
+    traffic = RenamedMember("counters")
+    way = RenamedMember("route")
+    ways = RenamedMember("routes")
 
     def __init__(
         self,

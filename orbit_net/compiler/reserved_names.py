@@ -9,6 +9,7 @@ import betterproto2
 
 from orbit_net import sync
 from orbit_net.client import Channel, Stub
+from orbit_net.deprecation import DeprecatedMember
 from orbit_net.server import Service
 
 __all__ = ["FIELDS", "METHODS", "free_name"]
@@ -21,7 +22,9 @@ class _Message(betterproto2.Message):
 
 def _attributes(instance: object) -> frozenset[str]:
     annotated = (name for cls in type(instance).__mro__ for name in vars(cls).get("__annotations__", ()))
-    return frozenset([*dir(instance), *annotated])
+    # An rpc may replace a deprecated alias: reserving those names would rename methods that are generated today.
+    current = (name for name in dir(instance) if not isinstance(getattr(type(instance), name, None), DeprecatedMember))
+    return frozenset([*current, *annotated])
 
 
 METHODS: Final = (

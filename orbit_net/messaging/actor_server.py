@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 import anyio.lowlevel
 
+from orbit_net.deprecation import MISSING, take_renamed
 from orbit_net.errors import ConfigurationError
 from orbit_net.messaging.activation import Activation, Phase
 from orbit_net.messaging.actor_type import ActorType
@@ -179,7 +180,9 @@ class ActorServer(Openable):
 
     # --- invocations -----------------------------------------------------------------------------
 
-    def submit(self, invocation: Invocation, reply_to: ReplyTo, claim: ActorClaim | None = None) -> None:
+    def submit(
+        self, invocation: Invocation, reply_to: ReplyTo = MISSING, claim: ActorClaim | None = None, **old: ReplyTo
+    ) -> None:
         """Have an invocation run and answered. Never blocks.
 
         An actor that is activated for it lives by ``claim``; by none it lives until it is deactivated.
@@ -187,6 +190,8 @@ class ActorServer(Openable):
         Answers with :class:`InvocationFailure` what can never succeed (unknown type or method, bad arguments, a call
         that waits for itself), and with :class:`Failure` what did not reach the actor for want of room.
         """
+        if old or reply_to is MISSING:
+            reply_to = take_renamed("ActorServer.submit", "asker", "reply_to", reply_to, old)
         reference = invocation.reference
         actor_type = self._types.get(reference.addressable_type)
         if actor_type is None:

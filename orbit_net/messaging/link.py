@@ -13,6 +13,7 @@ import anyio
 from orbit_net.checks import Timeout, timeout_of
 from orbit_net.client import Channel
 from orbit_net.client.interception import contained
+from orbit_net.deprecation import MISSING, take_renamed
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
@@ -69,6 +70,8 @@ class Link(Openable):
     learn from each other. ``security`` has the ``tls`` of a node that others have to know, proves that it is
     ``source``, and takes no other node for ``peer``.
     """
+
+    settings: LinkSettings
 
     def __init__(
         self,
@@ -310,9 +313,19 @@ class Link(Openable):
         return pending
 
     def relay(
-        self, content: Content, reply_to: ReplyTo, *, until: float, target: Target | None, attempts: int, lease: int = 0
+        self,
+        content: Content,
+        reply_to: ReplyTo = MISSING,
+        *,
+        until: float,
+        target: Target | None,
+        attempts: int,
+        lease: int = 0,
+        **old: ReplyTo,
     ) -> None:
         """Pass on a question of another node. Never blocks: it is refused when the link is full."""
+        if old or reply_to is MISSING:
+            reply_to = take_renamed("Link.relay", "asker", "reply_to", reply_to, old)
         # Refused and not made to wait: it is the session's reading task that relays, and with it all that the other
         # node sends would wait. That node holds the invocation still, and tries again after its backoff.
         pending = RelayedInvocation(self._message(content, target, attempts), reply_to, until, self._forget)

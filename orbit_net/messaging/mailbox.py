@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -74,7 +75,7 @@ class Mailbox:
         wanted = turn.reply_to.wanted
         if not wanted:
             dropped(turn.reply_to)
-        if now < turn.reply_to.until:
+        if now < getattr(turn.reply_to, "until", math.inf):  # a user's own need not have a deadline
             return wanted
         self._overloaded = True
         if wanted:

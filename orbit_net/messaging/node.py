@@ -84,6 +84,8 @@ class ActorNode(Openable):
             await node.proxy(Account, "42").debit(amount=100)
     """
 
+    settings: LinkSettings
+
     def __init__(
         self,
         node_id: NodeId,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from orbit_net.deprecation import MISSING, RenamedMember, take_renamed
 from orbit_net.errors import ConfigurationError
 
 __all__ = ["MAX_KEY", "Int32Key", "Int64Key", "Key", "NoKey", "StringKey", "key_from_text", "key_of"]
@@ -15,11 +16,24 @@ MAX_KEY: Final = 2_048
 _NO_KEY_TEXT: Final = "no-key"
 
 
+def _init(self: Any, key: Any = MISSING, **old: Any) -> None:
+    """Initialize a key as its dataclass would, and accept the deprecated keyword ``value``."""
+    if old or key is MISSING:
+        key = take_renamed(type(self).__name__, "value", "key", key, old)
+    object.__setattr__(self, "key", key)
+    self.__post_init__()
+
+
 @dataclass(frozen=True, slots=True)
 class StringKey:
     """A key that is text; an empty one is a key as well."""
 
     key: str
+
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
 
     def __post_init__(self) -> None:
         if not isinstance(self.key, str):
@@ -35,6 +49,11 @@ class Int32Key:
 
     key: int
 
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
+
     def __post_init__(self) -> None:
         _check_integer("Int32Key", self.key, 31)
 
@@ -47,6 +66,11 @@ class Int64Key:
     """A key that is a number from -2⁶³ to 2⁶³ - 1."""
 
     key: int
+
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
 
     def __post_init__(self) -> None:
         _check_integer("Int64Key", self.key, 63)

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from orbit_net.deprecation import renamed_names
 from orbit_net.late_names import late_names
 from orbit_net.net.address import (
     Address,
@@ -34,6 +35,7 @@ else:
     __getattr__, __dir__ = late_names(
         __name__, {"orbit_net.net.credentials": ["Credentials"], "orbit_net.net.tlsstream": ["TlsStream"]}
     )
+    __getattr__ = renamed_names(__name__, {"is_cancelled": "orbit_net.containment.is_cancelled"}, __getattr__)
 
 __all__ = [
     "ENVIRONMENT",

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net.checks import shown
 from orbit_net.containment import let_through
 from orbit_net.errors import RaftError
 from orbit_net.raft.commands import decode_command
 from orbit_net.raft.core.messages import Entry, Snapshot
-from orbit_net.raft.state_machine import IncrementalStateMachine
+from orbit_net.raft.state_machine import is_incremental
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from orbit_net.raft.core.messages import Ready
-    from orbit_net.raft.state_machine import AnyStateMachine
+    from orbit_net.raft.state_machine import AnyStateMachine, StateMachine
     from orbit_net.raft.waiters import Waiters
 
 __all__ = ["Applier", "MachineFailed", "restoring"]
@@ -118,7 +118,7 @@ class Applier:
 
 def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]:
     """Replace the state of ``machine``, a little in each step."""
-    if isinstance(machine, IncrementalStateMachine):
+    if is_incremental(machine):
         yield from machine.restore_pieces(iter(data))
     else:
-        machine.restore(b"".join(data))
+        cast("StateMachine", machine).restore(b"".join(data))

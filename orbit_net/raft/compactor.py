@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from anyio import from_thread, to_thread
 from anyio.lowlevel import checkpoint
@@ -12,7 +12,7 @@ from anyio.lowlevel import checkpoint
 from orbit_net.containment import let_through, raised_by
 from orbit_net.observe.topics import observed
 from orbit_net.raft.core.messages import Snapshot
-from orbit_net.raft.state_machine import IncrementalStateMachine
+from orbit_net.raft.state_machine import is_incremental
 from orbit_net.raft.storage_writer import as_storage_error
 from orbit_net.tasks import Signal
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from orbit_net.raft.applier import Applier
     from orbit_net.raft.core.raft import RaftCore
-    from orbit_net.raft.state_machine import AnyStateMachine
+    from orbit_net.raft.state_machine import AnyStateMachine, StateMachine
     from orbit_net.raft.storage.memory import Storage
 
 __all__ = ["Compactor"]
@@ -92,9 +92,9 @@ class Compactor:
 
     def _pieces(self) -> _Pieces | None:
         try:
-            if isinstance(self._machine, IncrementalStateMachine):
+            if is_incremental(self._machine):
                 return _Pieces(self, iter(self._machine.snapshot_pieces()))
-            data: Any = self._machine.snapshot()
+            data: Any = cast("StateMachine", self._machine).snapshot()
             if not isinstance(data, bytes):
                 raise TypeError(f"a snapshot is bytes, not {type(data).__name__}")
         except BaseException as error:  # noqa: BLE001 - a state machine may raise anything

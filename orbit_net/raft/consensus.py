@@ -12,6 +12,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net.checks import instance
+from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
 from orbit_net.raft.commands import NodeJoin, NodeLeave, encode_command
@@ -29,6 +30,7 @@ from orbit_net.raft.snapshot_intake import SnapshotIntake
 from orbit_net.raft.state_machine import NoStateMachine
 from orbit_net.raft.storage.encoding import readable
 from orbit_net.raft.storage.memory import MemoryStorage
+from orbit_net.raft.storage_adapter import adapted
 from orbit_net.raft.waiters import Conditions
 from orbit_net.tasks import Openable, TaskOwner
 
@@ -65,6 +67,9 @@ class RaftConsensus(Openable):
             await consensus.start(GrpcRaftTransport(node_id, addresses))
             await start_raft_server(consensus, "0.0.0.0:50051")
     """
+
+    # Deprecated names.
+    answers = RenamedMember("replies")
 
     def __init__(
         self,
@@ -121,11 +126,10 @@ class RaftConsensus(Openable):
         if self._driver is not None:
             raise ConfigurationError("a RaftConsensus can be started once; make a new one")
         load = partial(recover, config=self.config.in_ticks(), random=self._random)
-        core = await to_thread.run_sync(load, str(self.node_id), self._first, self.storage, self._state_machine)
+        storage = adapted(self.storage)
+        core = await to_thread.run_sync(load, str(self.node_id), self._first, storage, self._state_machine)
         router = self._router = MessageRouter(str(self.node_id), self.replies, transport)
-        self._driver = Driver(
-            core, self.storage, self._state_machine, self.config, send=router.send, changed=self._on_turn
-        )
+        self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)
         # Before the first turn, which may have something to send.
         await self._tasks.start(transport.run, self)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net.json_text import read_json
 from orbit_net.raft.commands import UserCommand
 from orbit_net.raft.copy_on_write import CopyOnWriteDict
+from orbit_net.raft.state_machine import is_incremental
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from orbit_net.raft.commands import RaftCommand
     from orbit_net.raft.consensus import RaftConsensus
@@ -26,7 +27,8 @@ class KeyValueStore:
     """The state machine: strings to JSON values, by the commands ``Put``, ``Delete`` and ``CompareAndSet``."""
 
     def __init__(self) -> None:
-        self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict()
+        # A subclass with its own snapshot() or restore() expects a dict, which it can give to json.dumps().
+        self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict() if is_incremental(self) else cast("Any", {})
 
     def apply(self, index: int, command: RaftCommand) -> Any:
         """Apply one command; others than ours change nothing."""
@@ -42,9 +44,23 @@ class KeyValueStore:
                 return True
         return None
 
+    def snapshot(self) -> bytes:
+        """Return all values as one JSON object. Raft uses :meth:`snapshot_pieces`, unless a subclass overrides this."""
+        return json.dumps(dict(self.values)).encode()
+
+    def restore(self, data: bytes) -> None:
+        """Replace all values by those of :meth:`snapshot`, or of the joined :meth:`snapshot_pieces`."""
+        try:
+            parts = [read_json(data)]
+        except ValueError:
+            parts = [read_json(line) for line in data.splitlines()]
+        self.values = type(self.values)()
+        for part in parts:
+            self.values.update(part)
+
     def snapshot_pieces(self) -> Iterator[bytes]:
         """Return all values of this moment, as lines that are JSON objects."""
-        return _encoded(self.values.freeze())
+        return _encoded(_frozen(self.values))
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
         """Replace all values, at once when all are there."""
@@ -59,10 +75,15 @@ class KeyValueStore:
             yield
         if any(begun):
             values.update(read_json(b"".join(begun)))
-        old, self.values = [part for part in self.values.freeze() if part], values
+        old, self.values = [part for part in _frozen(self.values) if part], values
         while old:
             del old[-_AT_ONCE:]  # a gigabyte at once takes a third of a second
             yield
+
+
+def _frozen(values: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the values in parts that later commands do not change; a program may have assigned a plain dict."""
+    return values.freeze() if isinstance(values, CopyOnWriteDict) else [dict(values)]
 
 
 def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -10,7 +10,14 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
     from orbit_net.raft.commands import RaftCommand
 
-__all__ = ["AnyStateMachine", "IncrementalStateMachine", "NoStateMachine", "RaftEventHandler", "StateMachine"]
+__all__ = [
+    "AnyStateMachine",
+    "IncrementalStateMachine",
+    "NoStateMachine",
+    "RaftEventHandler",
+    "StateMachine",
+    "is_incremental",
+]
 
 
 class StateMachine(Protocol):
@@ -61,6 +68,21 @@ class IncrementalStateMachine(Protocol):
 
 
 AnyStateMachine: TypeAlias = StateMachine | IncrementalStateMachine
+
+
+def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:
+    """Return whether snapshots of ``machine`` are taken and restored in pieces.
+
+    If it inherits both forms, a subclass that overrides only ``snapshot`` or ``restore`` has those called.
+    """
+    if not isinstance(machine, IncrementalStateMachine):
+        return False
+    classes = type(machine).__mro__
+    for index, cls in enumerate(classes):
+        if vars(cls).keys() & {"snapshot_pieces", "restore_pieces"}:
+            overridden = any(vars(each).keys() & {"snapshot", "restore"} for each in classes[:index])
+            return not (overridden and hasattr(cls, "snapshot") and hasattr(cls, "restore"))
+    return True
 
 
 class NoStateMachine:

@@ -11,6 +11,7 @@ from h2.errors import ErrorCodes
 from multidict import MultiDict, MultiDictProxy
 
 from orbit_net.containment import is_silent, let_through
+from orbit_net.deprecation import warn_deprecated
 from orbit_net.errors import EncodeError, LocalProtocolError, MessageTypeError
 from orbit_net.event_loop import is_over
 from orbit_net.interceptor import Hooked
@@ -97,6 +98,11 @@ class ResponseWriter(Hooked, LoadRecorder, Generic[Reply]):
     @trailing_metadata.setter
     def trailing_metadata(self, metadata: MetadataLike) -> None:
         self._trailing = encode_metadata(metadata)
+
+    def set_trailing_metadata(self, metadata: MetadataLike) -> None:
+        """Set :attr:`trailing_metadata`. Deprecated: assign to that attribute."""
+        warn_deprecated("ServerStream.set_trailing_metadata()", "trailing_metadata = ...")
+        self.trailing_metadata = metadata
 
     def set_compression(self, compression: str | None) -> None:
         """Compress the replies of this call with "gzip" or "deflate", or not at all (None), whatever the server does.

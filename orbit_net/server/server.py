@@ -12,6 +12,7 @@ from grpclib.events import _DispatchServerEvents
 
 from orbit_net.checks import capable, duration, instance
 from orbit_net.codec import Codec, content_type_of
+from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import ConfigurationError, ConnectError
 from orbit_net.interceptor import compose
 from orbit_net.log_gate import LogGates
@@ -75,6 +76,12 @@ class Server(Openable):
         async with Server([Greeter()]) as server:
             await server.serve("127.0.0.1:50051")
     """
+
+    # Deprecated names.
+    traffic = RenamedMember("counters")
+    chain = RenamedMember("_context.chain", use="the argument interceptors= of Server()")
+    listeners = RenamedMember("_context.listeners", use="grpclib.events.listen()")
+    encode_details = RenamedMember("_context.status_details.encode", use="orbit_net.details.StatusDetailsCodec")
 
     def __init__(
         self,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from dataclasses import dataclass, field, fields, replace
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 from orbit_net.checks import bad, instance, whole
+from orbit_net.deprecation import warn_deprecated
 from orbit_net.net import UpkeepSettings
 from orbit_net.server.admission import ConnectionLimits
 from orbit_net.server.defaults import GENERAL, defaults_for, permitted_interval
@@ -31,6 +33,24 @@ _GROUPS: Final[Mapping[str, type]] = {
 }
 
 
+def _accept_old_order(cls: type[ServerSettings]) -> type[ServerSettings]:
+    """Also accept positional arguments in the order that had ``keepalive`` directly after ``backlog``."""
+    init = cls.__init__
+    index = [each.name for each in fields(cls)].index("response_headers")
+
+    @wraps(init)
+    def reorder(self: ServerSettings, *arguments: Any, **keywords: Any) -> None:
+        if len(arguments) > index and isinstance(arguments[index], ServerKeepaliveSettings):
+            warn_deprecated("ServerSettings() with keepalive as its 12th argument", "keepalive=")
+            headers = keywords.pop("response_headers", fields(cls)[index].default)
+            arguments = (*arguments[:index], headers, *arguments[index:])
+        init(self, *arguments, **keywords)
+
+    cls.__init__ = reorder  # type: ignore[method-assign]
+    return cls
+
+
+@_accept_old_order
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
     """Sizes in bytes, times in seconds.

@@ -30,6 +30,7 @@ from orbit_net.transactions.core.config import TransactionConfig
 from orbit_net.transactions.core.coordinator import CoordinatorCore
 from orbit_net.transactions.core.messages import Abort, Acknowledge, ActorState, Read, Vote
 from orbit_net.transactions.core.read import reading
+from orbit_net.transactions.core.records import stored_decisions
 from orbit_net.transactions.core_driver import CoreDriver
 from orbit_net.transactions.dispatcher import Dispatcher
 from orbit_net.transactions.log import MemoryLog
@@ -104,7 +105,7 @@ class TransactionCoordinator(Openable):
 
     async def open(self) -> Self:
         """Read the log and go on with what was decided. Raises :class:`StorageError`; nothing is open then."""
-        stored = await self._driver.open()
+        stored = stored_decisions(await self._driver.open())
         if stored.decisions:
             _log.info("%s goes on with %d decisions", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))

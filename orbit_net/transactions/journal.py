@@ -164,7 +164,7 @@ class Journal(Generic[Record]):
     async def shorten(self) -> None:
         """Have the log make checkpoints when they are due, beside :meth:`run`: no commit waits for a whole one."""
         while self.failure is None:
-            while not self._log.checkpoint_due:
+            while not getattr(self._log, "checkpoint_due", False):  # a user's log need not have checkpoints
                 await self._grown.wait()
             raised = await to_thread.run_sync(raised_by, self._log.checkpoint)
             if raised is not None:

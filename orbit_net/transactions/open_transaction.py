@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import uuid4
 
+from orbit_net.deprecation import renamed_keywords
 from orbit_net.transactions.core.messages import TransactionOperation
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ class OpenTransaction:
         self.states: Mapping[AddressableReference, str] = {}
         self._coordinator = coordinator
 
+    @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
     async def add_operation(
         self,
         target_actor: AddressableReference,

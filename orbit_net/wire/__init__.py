@@ -3,6 +3,9 @@
 Nothing in here awaits, opens a socket, logs, asks the time or draws a random number (a test reads the imports).
 """
 
+from typing import TYPE_CHECKING
+
+from orbit_net.deprecation import renamed_names
 from orbit_net.wire.connection import Connection
 from orbit_net.wire.connection_age import LifeSettings
 from orbit_net.wire.counters import Counters
@@ -50,3 +53,6 @@ __all__ = [
     "TrailersReceived",
     "WireSettings",
 ]
+
+if not TYPE_CHECKING:
+    __getattr__ = renamed_names(__name__, {"Traffic": "orbit_net.wire.Counters"})

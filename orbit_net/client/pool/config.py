@@ -92,8 +92,8 @@ class TransportConfig:
             ),
         )
 
-    def service_config(self) -> ServiceConfig:
-        """Return what holds for every method."""
+    def service_config(self, *, timeout: bool = True) -> ServiceConfig:
+        """Return the service config for every method; with ``timeout`` False, without ``request_timeout``."""
         retry = None
         if self.retry_attempts:
             initial = self.retry_backoff_initial
@@ -104,4 +104,5 @@ class TransportConfig:
                 backoff_multiplier=self.retry_backoff_multiplier,
                 retryable_status_codes=RETRYABLE,
             )
-        return ServiceConfig(methods=(MethodConfig(attempt_timeout=self.request_timeout, retry=retry),))
+        limit = self.request_timeout if timeout else None
+        return ServiceConfig(methods=(MethodConfig(attempt_timeout=limit, retry=retry),))

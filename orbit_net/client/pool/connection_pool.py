@@ -21,6 +21,7 @@ from orbit_net.client.pool.endpoint import MAX_AGE, Endpoint
 from orbit_net.client.pool.pooled_connection import PooledConnection
 from orbit_net.client.pool.stats import PoolStats
 from orbit_net.client.resolve import resolver_for
+from orbit_net.deprecation import DeprecatedMember
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 from orbit_net.net import ENVIRONMENT
 from orbit_net.tasks import Openable, TaskOwner
@@ -52,6 +53,22 @@ _CLOSE_GRACE: Final = 2.0
 _log = logging.getLogger("orbit_net.client.pool.connection_pool")
 
 
+def _argument(name: str) -> DeprecatedMember:
+    """Return the deprecated attribute for a constructor argument. Assignment affects later endpoints and channels."""
+
+    def read(pool: ConnectionPool) -> Any:
+        return pool._options[name] if name in pool._options else getattr(pool._context, name)  # noqa: SLF001
+
+    def write(pool: ConnectionPool, value: Any) -> None:
+        if name in pool._options:  # noqa: SLF001
+            pool._channels = ChannelFactory(**pool._options | {name: value})  # noqa: SLF001
+            pool._options[name] = value  # noqa: SLF001
+        else:
+            pool._context = replace(pool._context, **{name: value})  # noqa: SLF001
+
+    return DeprecatedMember(read, write, use=f"the argument {name}= of ConnectionPool()")
+
+
 class ConnectionPool(Openable):
     """Connections to endpoints, made when calls need them and kept while they do.
 
@@ -69,6 +86,15 @@ class ConnectionPool(Openable):
             connection = await pool.get_connection("http://node1:50051")
             reply = await GreeterStub(connection).say(Hello(name="Ada"))
     """
+
+    # Deprecated names.
+    breaker = _argument("breaker")
+    clock = _argument("clock")
+    codec = _argument("codec")
+    connector = _argument("connector")
+    proxy = _argument("proxy")
+    random = _argument("random")
+    tls = _argument("tls")
 
     def __init__(
         self,
@@ -92,17 +118,18 @@ class ConnectionPool(Openable):
         self.config = config or TransportConfig()
         self.balancing = balancing
         self.closed = False
-        self._channels = ChannelFactory(
-            tls=tls,
-            interceptors=interceptors,
-            connector=connector,
-            codec=codec,
-            settings=replace(self.config.channel_settings(), authenticate=authenticate),
-            service_config=self.config.service_config(),
-            proxy=proxy,
-            random=random,
-            balancing=balancing,
-        )
+        self._options: dict[str, Any] = {
+            "tls": tls,
+            "interceptors": interceptors,
+            "connector": connector,
+            "codec": codec,
+            "settings": replace(self.config.channel_settings(), authenticate=authenticate),
+            "service_config": self.config.service_config(),
+            "proxy": proxy,
+            "random": random,
+            "balancing": balancing,
+        }
+        self._channels = ChannelFactory(**self._options)
         self._owner = TaskOwner("a pool")
         self._endpoints: dict[str, Endpoint] = {}
         self._connections: dict[str, PooledConnection] = {}
@@ -112,7 +139,7 @@ class ConnectionPool(Openable):
             tally=CallTally(),
             clock=clock,
             tasks=self._owner,
-            make_channel=self._channels.make,
+            make_channel=lambda target: self._channels.make(target),
             is_closed=lambda: self.closed,
         )
 

@@ -40,9 +40,9 @@ class EndpointStats:
     average_latency_ms: float
     connections: tuple[ConnectionStats, ...]
     breaker: BreakerState | None
-    error_rate: float
-    request_sizes: Mapping[float, int]
-    response_sizes: Mapping[float, int]
+    error_rate: float = 0.0
+    request_sizes: Mapping[float, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
+    response_sizes: Mapping[float, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from orbit_net.raft.core.membership import Membership
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
 __all__ = [
     "AppendEntriesRequest",
@@ -75,12 +75,28 @@ class Snapshot:
     """The state machine after the entry ``index``, which has ``term``, and the membership in force there (§7).
 
     ``data`` is the state in pieces of any size. Of a stored snapshot they are read from the disk, by each iteration.
+    Bytes count as one piece.
     """
 
     index: int = 0
     term: int = 0
     membership: Membership = field(default_factory=Membership)
     data: Iterable[bytes] = ()
+
+    def __post_init__(self) -> None:
+        given: object = self.data
+        if type(given) is bytes:
+            object.__setattr__(self, "data", _OnePiece(given))
+
+
+class _OnePiece(bytes):
+    """Snapshot data that was given as bytes: it is still bytes, and iterates as a single piece."""
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[bytes]:  # type: ignore[override]
+        if self:
+            yield self[:]
 
 
 @dataclass(frozen=True, slots=True)

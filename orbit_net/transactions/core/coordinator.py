@@ -15,16 +15,17 @@ from collections import OrderedDict
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from orbit_net.deprecation import RenamedMember, renamed_keywords
 from orbit_net.errors import TransactionRefused
 from orbit_net.transactions.core.actor_queue import ActorQueues
 from orbit_net.transactions.core.messages import Abort, StateKind, TransactionState, VoteKind
-from orbit_net.transactions.core.records import Decided, DecisionRecord, Failed, Finished
+from orbit_net.transactions.core.records import Decided, DecisionRecord, Failed, Finished, stored_decisions
 from orbit_net.transactions.core.step import Outgoing, Step
 from orbit_net.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net.transactions.transaction_id import as_text
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.transactions.core.config import TransactionConfig
@@ -51,6 +52,9 @@ class CoordinatorCore:
 
     What a method returns is to be done as :class:`Step` says. ``transactions`` are those that are not ended.
     """
+
+    # Deprecated names.
+    look = RenamedMember("get")
 
     def __init__(self, node: NodeId, config: TransactionConfig) -> None:
         self.node = node
@@ -259,8 +263,10 @@ class CoordinatorCore:
             return f"others had its actors for {self.config.lock_timeout:g} s"
         return f"no vote of {', '.join(map(str, transaction.waiting))} within {transaction.timeout:g} s"
 
-    def recover(self, stored: StoredDecisions, now: float) -> CoordinatorStep:
+    @renamed_keywords(records="stored")
+    def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorStep:
         """Go on with what the log holds: tell the participants of each decision again."""
+        stored = stored_decisions(stored)
         self.log_id = stored.log_id
         self._numbers = count((stored.opened << _NUMBERS) + 1)
         messages = []

@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 
 from orbit_net.checks import Seconds, bad, seconds, settle
+from orbit_net.deprecation import RenamedMember, renamed_keywords
 from orbit_net.errors import ConfigurationError
 from orbit_net.json_text import read_json, write_json
 from orbit_net.model import AddressableReference
@@ -106,6 +107,7 @@ class TransactionVote:
         return self.kind.name if self.reason is None else f"{self.kind.name}: {self.reason}"
 
 
+@renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
 @dataclass(frozen=True, slots=True)
 class TransactionOperation:
     """One thing that one actor is to do, and what would make up for it.
@@ -122,6 +124,11 @@ class TransactionOperation:
     compensation_data: Any = None
     data_text: str = field(init=False, repr=False, compare=False)
     compensation_text: str | None = field(init=False, repr=False, compare=False)
+
+    # Deprecated names.
+    target = RenamedMember("target_actor")
+    data = RenamedMember("operation_data")
+    compensation = RenamedMember("compensation_data")
 
     def __post_init__(self) -> None:
         self._check()

@@ -13,6 +13,7 @@ from enum import Enum
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import InvocationFailed, TransactionRefused
 from orbit_net.json_text import read_json
 from orbit_net.transactions.core.history import History, Standing
@@ -113,6 +114,9 @@ class ParticipantCore:
     answer to the coordinator is among its messages. Names of actors are in text form everywhere. ``failed`` is told of
     an actor what its behaviour raises beside refusals, which is a no; it raises what is not for the transaction.
     """
+
+    # Deprecated names.
+    told = RenamedMember("on_status")
 
     def __init__(
         self,

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from orbit_net.deprecation import warn_deprecated
+
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.transactions.transaction_id import TransactionId
@@ -27,6 +29,7 @@ __all__ = [
     "Undone",
     "VoteRecord",
     "Voted",
+    "stored_decisions",
 ]
 
 
@@ -130,6 +133,28 @@ class StoredDecisions:
     opened: int = 1
     decisions: Sequence[Decided | Failed] = ()
 
+    # DecisionLog.load() used to return the decisions alone, so this can be read as a sequence of them.
+
+    def __len__(self) -> int:
+        return len(self.decisions)
+
+    def __getitem__(self, index: int) -> Decided | Failed:
+        return self.decisions[index]
+
+    def __iter__(self) -> Iterator[Decided | Failed]:
+        return iter(self.decisions)
+
+
+def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> StoredDecisions:
+    """Return the result of a log's ``load()`` as :class:`StoredDecisions`.
+
+    A log that returns only its decisions has no ID. With ID 0, participants order its transactions by creation time.
+    """
+    if isinstance(loaded, StoredDecisions):
+        return loaded
+    warn_deprecated("a plain sequence of decisions", "StoredDecisions")
+    return StoredDecisions(0, decisions=tuple(loaded))
+
 
 @dataclass(frozen=True)
 class Stored:
@@ -142,3 +167,11 @@ class Stored:
     votes: Sequence[Voted] = ()
     applied: Sequence[tuple[AddressableReference, TransactionId]] = ()
     horizons: Mapping[tuple[NodeId, int], int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        # Horizons used to be keyed by the coordinator alone, which is its log without an ID.
+        given: Mapping[Any, int] = self.horizons
+        if not all(isinstance(key, tuple) for key in given):
+            warn_deprecated("Stored.horizons keyed by coordinator", "(coordinator, log_id)")
+            horizons = {key if isinstance(key, tuple) else (key, 0): horizon for key, horizon in given.items()}
+            object.__setattr__(self, "horizons", horizons)
