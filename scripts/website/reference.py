@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 from importlib import import_module
 
@@ -13,8 +14,17 @@ GROUPS = {
     "Clusters": ("node", "model", "directory", "messaging", "transactions", "raft", "keyspace", "security"),
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
+    "Transport and protocols": ("net", "proto"),
+    "Migration": ("grpclib", "orbit_rs"),
 }
-"""The public modules of orbit_net: those whose names stay (docs/versions.md)."""
+"""The public modules of orbit_net: those whose names stay (docs/versions.md). tests/compat checks the same modules."""
+
+_TREES = {
+    "orbit_net.grpclib": "The modules of grpclib under their own names, for code that was written for grpclib.",
+    "orbit_net.proto": "Messages, stubs and service bases generated from the protos that orbit_net ships.",
+}
+"""Packages whose submodules are public too, with a summary of each. Their pages only list the names."""
+_PRIVATE_IN_TREE = re.compile(r"\._|_descriptors$|\.message_pool$")
 
 _PAGE = """# {module}
 
@@ -49,13 +59,21 @@ _ROLE = re.compile(r":\w+(?::\w+)?:`~?([^`]+)`")
 def public() -> dict[str, list[str]]:
     """Return the public modules, and the public names of each."""
     modules = [f"orbit_net.{name}" for names in GROUPS.values() for name in names]
-    return {module: list(import_module(module).__all__) for module in modules}
+    modules += [module for tree in _TREES for module in _submodules(tree)]
+    return {module: list(getattr(import_module(module), "__all__", ())) for module in modules}
+
+
+def _submodules(tree: str) -> list[str]:
+    found = pkgutil.walk_packages(import_module(tree).__path__, f"{tree}.")
+    return [module.name for module in found if not _PRIVATE_IN_TREE.search(module.name)]
 
 
 def pages() -> dict[str, str]:
     """Return a page for each module, and one that lists them, by file name."""
     names = public()
-    found = {f"{module.removeprefix('orbit_net.')}.md": text for module, text in _pages(names).items()}
+    texts = _pages({module: names[module] for module in names if not module.startswith(tuple(_TREES))})
+    texts |= {tree: _tree_page(tree, names) for tree in _TREES}
+    found = {f"{module.removeprefix('orbit_net.')}.md": text for module, text in texts.items()}
     groups = [
         _GROUP.format(caption=caption, rows="\n".join(map(_row, modules)), pages="\n".join(modules))
         for caption, modules in GROUPS.items()
@@ -82,7 +100,17 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
     return texts
 
 
+def _tree_page(tree: str, names: dict[str, list[str]]) -> str:
+    rows = [
+        f"| `{module}` | {', '.join(f'`{name}`' for name in names[module])} |"
+        for module in names
+        if module.startswith(tree) and names[module]
+    ]
+    return "\n".join([f"# {tree}", "", _TREES[tree], "", "| module | names |", "|---|---|", *rows, ""])
+
+
 def _row(name: str) -> str:
-    first = (import_module(f"orbit_net.{name}").__doc__ or "").partition("\n\n")[0].replace("\n", " ")
+    module = f"orbit_net.{name}"
+    first = _TREES.get(module) or (import_module(module).__doc__ or "").partition("\n\n")[0].replace("\n", " ")
     text = _ROLE.sub(r"`\1`", first).replace("``", "`")
     return f"| [`orbit_net.{name}`]({name}.md) | {text} |"
