@@ -1,0 +1,67 @@
+"""The compatibility gate for names, signatures, exception bases, commands, flags and configuration keys.
+
+``api-RELEASE.txt``
+    The API of a release. It never changes.
+``api-unreleased.txt``
+    What has become public since the last release. ``--record`` adds lines to it and never deletes one. To make a
+    release, rename it to ``api-VERSION.txt`` and record again.
+``internal-RELEASE.txt``
+    Subjects in the list of that release that were never meant for users and are exempt.
+``defaults.txt``
+    The current literal defaults of public parameters. They may change; ``--record`` rewrites the file.
+"""
+
+from pathlib import Path
+
+import pytest
+from website.reference import pages, public
+
+from support.api_check import apply_exemptions, find_breaks, read_lines
+from support.api_surface import default_lines, describe
+
+HERE = Path(__file__).parent
+UNRELEASED = HERE / "api-unreleased.txt"
+DEFAULTS = HERE / "defaults.txt"
+RECORD = "pytest tests/compat/test_api.py --record"
+LISTS = sorted(HERE.glob("api-*.txt"))
+
+
+@pytest.fixture(scope="module")
+def current():
+    return describe(public())
+
+
+def write_lines(path, lines):
+    path.write_text("".join(f"{line}\n" for line in sorted(lines)), "utf-8")
+
+
+def test_both_first_releases_are_listed():
+    assert {"api-18dab76.txt", "api-3c412de.txt"} <= {path.name for path in LISTS if read_lines(path)}
+
+
+@pytest.mark.parametrize("path", LISTS, ids=lambda path: path.stem)
+def test_listed_api_still_works(path):
+    internal = path.with_name(path.name.replace("api-", "internal-"))
+    exemptions = {line.partition("#")[0].strip() for line in read_lines(internal)} if internal.exists() else set()
+    problems = apply_exemptions(find_breaks(read_lines(path)), exemptions - {""})
+    assert not problems, "\n".join([f"{path.name} no longer holds (see docs/versions.md):", *problems])
+
+
+def test_every_addition_is_listed(current, request):
+    added = current.difference(*map(read_lines, LISTS))
+    if request.config.getoption("record"):
+        write_lines(UNRELEASED, added.union(read_lines(UNRELEASED) if UNRELEASED.exists() else ()))
+    else:
+        assert not added, "\n".join([f"These would be public for ever. If you mean that, run {RECORD}", *sorted(added)])
+
+
+def test_defaults_are_as_recorded(current, request):
+    defaults = sorted(default_lines(current))
+    if request.config.getoption("record"):
+        write_lines(DEFAULTS, defaults)
+    assert defaults == read_lines(DEFAULTS), f"A default has changed. If you mean that, run {RECORD}"
+
+
+def test_reference_shows_every_module_with_public_names():
+    text = "\n".join(pages().values())
+    assert [module for module, names in public().items() if names and f"`{module}`" not in text] == []
