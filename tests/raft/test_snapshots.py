@@ -165,9 +165,10 @@ async def test_commands_are_applied_while_a_snapshot_is_taken(kind, tmp_path):
         await until(lambda: storage.snapshot.index > 0)
         assert machine.pieces > 100
         assert machine.between > 0
-        [data] = [b"".join(storage.snapshot.data)]
+        snapshot = storage.snapshot  # once: the storage's thread may replace it with a later one
+        data = b"".join(snapshot.data)
         # Every entry but the first, which begins the term, has put one value.
-        assert len(json.loads(data)) == storage.snapshot.index - 1
+        assert len(json.loads(data)) == snapshot.index - 1
     storage = storage if kind == "memory" else DurableStorage(tmp_path)
     again = KeyValueStore()
     async with alone(again, storage) as consensus:
