@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from support.layout import MODULES, name_of
+from support.layout import WRITTEN
 
 pytestmark = pytest.mark.once
 
@@ -26,8 +26,9 @@ def resolve(name):
     raise AssertionError(name)
 
 
-@pytest.mark.parametrize("path", [path for path in MODULES if "proto" not in path.parts], ids=name_of)
-def test_a_docstring_refers_to_what_there_is(path):
-    """Each name of ours with its module can be imported."""
-    for name in ROLE.findall(path.read_text("utf-8")):
+def test_docstrings_refer_to_names_that_exist():
+    """Each dotted name in a cross-reference can be imported."""
+    names = {name for path in WRITTEN for name in ROLE.findall(path.read_text("utf-8"))}
+    assert "orbit_net.client.Channel" in names
+    for name in sorted(names):
         resolve(name)

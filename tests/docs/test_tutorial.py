@@ -114,7 +114,7 @@ def _timeless(text):
 
 def test_the_tutorial(tmp_path):
     """Every command works, one after the other, and prints what stands below it."""
-    assert len(PAGES) == 6
+    assert {*PAGES} == {page.name for page in FOLDER.glob("*.md")} - {"index.md"}
     reader = Reader(tmp_path)
     try:
         for page in PAGES:

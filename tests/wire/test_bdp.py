@@ -46,10 +46,9 @@ def test_a_short_line_keeps_its_window():
 
 def test_the_window_is_bounded():
     """16 MiB, however long the line; then no more pings are sent."""
-    assert MOST_WINDOW == 16 * 1_048_576
     estimator = BandwidthEstimator(WINDOW)
     run(estimator, bandwidth=1e9, delay=1.0, seconds=20.0)
-    assert estimator.window == MOST_WINDOW
+    assert estimator.window == 16 * 1_048_576
     assert not estimator.received(2**30, 99.0)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.wire import LifeSettings
-from orbit_net.wire.connection_age import AGE_JITTER, ConnectionAge, Retirement
+from orbit_net.wire.connection_age import ConnectionAge, Retirement
 
 NEVER = float("inf")
 
@@ -38,7 +38,6 @@ def test_idleness():
 @pytest.mark.parametrize(("chance", "age"), [(-1.0, 90.0), (0.0, 100.0), (1.0, 110.0)])
 def test_age_differs_by_a_tenth(chance, age):
     """± 10 %, whether or not there are calls."""
-    assert AGE_JITTER == 0.1
     life = ConnectionAge(LifeSettings(max_age=100), born=5.0, chance=chance)
     assert life.due(None) == life.due(5.0) == pytest.approx(5 + age)
     assert life.act(4.9 + age, None) is None

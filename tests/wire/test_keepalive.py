@@ -4,7 +4,7 @@ import pytest
 
 from orbit_net.errors import ConfigurationError, RemoteProtocolError
 from orbit_net.wire import Connection, KeepaliveSettings, ServerKeepaliveSettings
-from orbit_net.wire.keepalive import LEAST_TIME, MAX_STRIKES, Keepalive, KeepaliveAction, PingStrikes
+from orbit_net.wire.keepalive import MAX_STRIKES, Keepalive, KeepaliveAction, PingStrikes
 from support import rawframes as raw
 from support.wirepair import RESPONSE
 
@@ -31,7 +31,6 @@ def test_the_servers_defaults():
 @pytest.mark.parametrize(("asked", "got"), [(0.5, 10.0), (10.0, 10.0), (10.5, 10.5)])
 def test_a_client_waits_at_least_ten_seconds(asked, got):
     """A smaller time is raised to 10 s (gRFC A8)."""
-    assert LEAST_TIME == 10.0
     assert KeepaliveSettings(time=asked).interval == got
 
 
@@ -136,7 +135,6 @@ def borne(strikes, interval, *, calls, answered=False):
 )
 def test_more_than_two_strikes(interval, calls, count):
     """Pings sooner than five minutes, or two hours without calls, are strikes; the third ends the connection."""
-    assert MAX_STRIKES == 2
     assert borne(PingStrikes(ServerKeepaliveSettings()), interval, calls=calls) == count
 
 
