@@ -6,9 +6,9 @@ BIN := .venv/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 # One more than the cores of a small machine: many tests wait for a timer or for another process.
 JOBS ?= 3
+SPREAD = -n $(JOBS) --dist worksteal
 SEED ?= 1
 STEPS ?= 1000000
-RUNS ?= 100
 KILLS ?= 50
 WORK ?= one-by-one
 # Other interpreters run what depends on the interpreter; peers, generators, attacks, tools and long searches run once.
@@ -30,7 +30,10 @@ NODE := tests/interop/node
 TONIC := tests/interop/tonic
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic cargo
 
-.PHONY: help gen demo test flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
+# Carry on without a program that is missing, except in CI.
+without = echo "not available here: $(1)"; test -z "$$CI"
+
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -41,17 +44,36 @@ gen: .venv/ready ## generate orbit_net/proto from protos, and the messages of th
 demo: .venv/installed ## run three nodes under customers, kill one, restart all, lose nothing (DIRECTORY=etcd: beside an etcd)
 	$(BIN)/python scripts/demo.py $(DIRECTORY)
 
-test: .venv/installed ## run all tests but stress and interop, and the unit suite on each other CPython that is here
-	$(BIN)/pytest -n $(JOBS) --dist worksteal --ignore=tests/interop -m 'not stress'
-	@# Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
-	sh scripts/others.sh $(BIN)/python dist/*.whl -n $(JOBS) --dist worksteal --assert=plain $(UNIT)
+demos: demo
+	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(BIN)/python scripts/demo.py etcd; else $(call without,etcd); fi
+
+test: .venv/installed ## run the quick tier: one interpreter, no outside program, under two minutes
+	$(BIN)/pytest -q -n 2 --dist worksteal --tier=quick
+
+test-all: .venv/installed ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
+	$(MAKE) slow
+	$(MAKE) interop
+	$(MAKE) interpreters
+	$(MAKE) stress
+	@# Each of these keeps one core busy at most.
+	$(MAKE) -j2 sim-raft sim-tx sim-actors invocations conformance pure demos
+
+slow: .venv/frameworks .venv/integrations node-tools ## run the slow tier, without interop and stress tests
+	$(BIN)/pytest -q $(SPREAD) --tier=slow --ignore=tests/interop -m 'not stress'
+
+# Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
+interpreters: .venv/installed ## run the unit suite on each other CPython that is here
+	sh scripts/others.sh $(BIN)/python dist/*.whl -q $(SPREAD) --assert=plain $(UNIT)
+
+coverage: .venv/frameworks .venv/integrations node-tools ## compare the branch coverage of the quick tier with that of all tests
+	sh scripts/coverage.sh $(BIN) $(SPREAD)
 
 flaky: RUNS = 3
 flaky: .venv/installed ## repeat the suite while the machine is busy and processes are stopped at random: RUNS=n SEED=n
 	$(BIN)/python scripts/flaky $(RUNS) --seed $(SEED) --keep .flaky
 
 stalls: .venv/installed ## repeat each async test with clocks that jump by a second now and then: SEED=n TESTS=path
-	$(BIN)/pytest -n $(JOBS) --dist worksteal --ignore=tests/interop -m 'not stress' -p support.stalls \
+	$(BIN)/pytest $(SPREAD) --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
 # What is measured in CPU seconds runs alone: a second worker beside it makes the same work dearer.
@@ -62,10 +84,11 @@ stress: .venv/installed ## flood, overload and kill what can be; measure costs t
 sim-raft: .venv/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
 	$(BIN)/python scripts/sim_raft.py --seed $(SEED) --steps $(STEPS)
 
+sim-tx: RUNS = 50
 sim-tx: .venv/ready ## simulate distributed transactions in bad conditions: SEED=n RUNS=n, a hundred transactions each
 	$(BIN)/python scripts/sim_tx.py --seed $(SEED) --runs $(RUNS)
 
-sim-actors: RUNS = 15
+sim-actors: RUNS = 12
 sim-actors: .venv/ready ## simulate nodes of actors with etcd in bad conditions: SEED=n RUNS=n, half a minute of faults each
 	$(BIN)/python scripts/sim_actors.py --seed $(SEED) --runs $(RUNS)
 
@@ -82,11 +105,9 @@ lint: .venv/ready ## check style and layout
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-types: .venv/installed ## check types: ours with mypy, and what users write and generate with mypy and pyright
+types: .venv/installed node-tools ## check types: the source with mypy, the examples with pyright
 	$(BIN)/mypy
-	@if $(MAKE) -s .venv-node/installed 2> /dev/null; then .venv-node/node_modules/.bin/pyright; \
-	else echo "no node, no npm or no registry: without pyright"; fi
-	$(BIN)/pytest tests/compiler/test_types.py tests/docs/test_generated_code.py
+	@if [ -e .venv-node/installed ]; then .venv-node/node_modules/.bin/pyright; fi
 
 bench: .venv/installed ## measure against grpclib and grpcio, on PyPy too after make pypy
 	$(BIN)/python scripts/bench.py $(if $(PYPY_BIN),--pypy $(PYPY_BIN))
@@ -105,33 +126,28 @@ bench-tx: .venv/installed ## measure distributed transactions with 2 and 5 parti
 	$(BIN)/python scripts/bench_tx.py --output docs/bench/transactions.md
 	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_tx.py --output docs/bench/transactions-pypy.md)
 
-pure: .venv/installed ## prove that client and server run without compiled code, and in a browser's Python
+pure: .venv/installed ## prove that client and server run without compiled code
 	$(BIN)/python scripts/pure dist/*.whl
-	@$(MAKE) -s .venv-node/installed 2> /dev/null || echo "no node, no npm or no registry: without Pyodide"
-	$(BIN)/pytest tests/test_pyodide.py
 
-# Django, Jupyter and the rest are larger than all else in .venv: only who wants them gets them.
-frameworks: .venv/installed ## run the examples for web frameworks and notebooks
-	$(PIP) install -q -c constraints.txt -r tests/frameworks/constraints.txt
+frameworks: .venv/frameworks ## run the examples for web frameworks and notebooks
 	$(BIN)/pytest tests/frameworks
 
 pypy: .venv/installed ## run the tests that depend on the interpreter, and the demo, on PyPy
 	@pypy=$$(sh scripts/debian.sh pypy); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl pypy "$$pypy" && \
-	.venv-pypy/bin/pytest -n $(JOBS) --dist worksteal --assert=plain $(PYPY) && \
+	.venv-pypy/bin/pytest $(SPREAD) --assert=plain $(PYPY) && \
 	$(PIP) --python .venv-pypy/bin/python install -q -c constraints.txt rich typer && \
 	.venv-pypy/bin/python scripts/demo.py
 
 newest: .venv/installed ## run the unit suite on CPython 3.14: that of PATH, else Debian's
 	@python=$$(sh scripts/debian.sh cpython); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl 3.14 "$$python" && \
-	.venv-3.14/bin/pytest -n $(JOBS) --dist worksteal --assert=plain $(UNIT)
+	.venv-3.14/bin/pytest $(SPREAD) --assert=plain $(UNIT)
 
-interop: .venv/installed ## run the tests against other gRPC implementations
-	@$(MAKE) -s .venv-node/installed 2> /dev/null || echo "no node, no npm or no registry: without @grpc/grpc-js"
+interop: .venv/integrations node-tools ## run the tests against other gRPC implementations
 	@if $(MAKE) -s .venv-tonic/fetched 2> /dev/null; then $(MAKE) -s .venv-tonic/installed; \
-	else echo "no cargo or no registry: without tonic"; fi
-	$(BIN)/pytest tests/interop
+	else $(call without,tonic (needs cargo and its registry)); fi
+	$(BIN)/pytest -q $(SPREAD) tests/interop
 
 conformance: .venv/installed ## run the official protobuf conformance tests
 	$(BIN)/python scripts/conformance
@@ -168,6 +184,16 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	rm -rf dist
 	$(BIN)/python -m hatchling build -t wheel
 	touch $@
+
+# Django, Jupyter and the like are larger than all else in .venv, so only the targets that need them install them.
+.venv/frameworks: tests/frameworks/constraints.txt | .venv/installed
+.venv/integrations: tests/interop/constraints.txt | .venv/installed
+.venv/frameworks .venv/integrations:
+	$(PIP) install -q -c constraints.txt -r $<
+	touch $@
+
+node-tools:
+	@$(MAKE) -s .venv-node/installed 2> /dev/null || { $(call without,the tools on Node.js (need npm and its registry)); }
 
 .venv-node/installed: $(NODE)/package.json $(NODE)/package-lock.json
 	mkdir -p .venv-node

@@ -11,10 +11,11 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).resolve().parent.parent
 OTHERS = {
     "frameworks": "tests/frameworks/constraints.txt",
+    "integrations": "tests/interop/constraints.txt",
     "docs": "scripts/website/constraints.txt",
     "release": "scripts/release/constraints.txt",
 }
-"""What only some targets install, each beside constraints.txt: the target, which is a group, and its file."""
+"""What only some targets install, each beside constraints.txt: the dependency group and its file."""
 HEAD = "# The versions that this tree is built and tested with, for CPython 3.11, 3.12 and 3.13 alike (`make lock`).\n"
 PYPY = {"platform_python_implementation": "PyPy", "implementation_version": "7.3.19"}
 
@@ -34,15 +35,26 @@ def newest(*groups: str) -> list[str]:
     packages = (package["metadata"] for package in json.loads(done.stdout)["install"])
     pins = {package["name"].lower().replace("_", "-"): package["version"] for package in packages}
     where = dict.fromkeys(cpython_only(), "; platform_python_implementation == 'CPython'")
+    where["grpcio-observability"] = "; sys_platform == 'linux'"
     return [
         f"{name}=={version}{where.get(name, '')}\n" for name, version in sorted(pins.items()) if name != "orbit-net"
     ]
 
 
+def names(pins: list[str]) -> set[str]:
+    """Return the names of the pinned packages."""
+    return {pin.partition("==")[0] for pin in pins}
+
+
+def write(path: str, head: str, pins: list[str], wanted: set[str]) -> None:
+    """Write the pins of the ``wanted`` packages."""
+    (ROOT / path).write_text(head + "".join(pin for pin in pins if names([pin]) <= wanted), encoding="utf-8")
+
+
 if __name__ == "__main__":
-    pins = newest("dev")
-    (ROOT / "constraints.txt").write_text(HEAD + "".join(pins), encoding="utf-8")
+    # All groups share one environment, so they are resolved together: grpcio-observability needs one exact grpcio.
+    pins, base = newest("dev", *OTHERS), names(newest("dev"))
+    write("constraints.txt", HEAD, pins, base)
     for group, path in OTHERS.items():
-        others = [pin for pin in newest("dev", group) if pin not in pins]
-        head = f"# What `make {group}` installs beside constraints.txt (`make lock`).\n"
-        (ROOT / path).write_text(head + "".join(others), encoding="utf-8")
+        head = f"# What the dependency group {group} adds to constraints.txt (`make lock`).\n"
+        write(path, head, pins, names(newest("dev", group)) - base)

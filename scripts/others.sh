@@ -6,7 +6,11 @@ set -eu
 python=$1 wheel=$2
 shift 2
 main=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-others=$(sh scripts/pythons.sh all | grep -v "^$main ") || exit 0 # there is no other
+others=$(sh scripts/pythons.sh all | grep -v "^$main ") || {
+    echo "not available here: a second version of CPython"
+    test -z "${CI:-}"
+    exit
+}
 
 # Side by side, for each of them mostly waits.
 echo "$others" | {

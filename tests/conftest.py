@@ -12,6 +12,8 @@ from hypothesis import settings
 
 from support.chance import SEED, fix_chance
 
+pytest_plugins = ["support.skips", "support.tiers"]
+
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)
 settings.register_profile("search", derandomize=False, max_examples=1_000, deadline=None, print_blob=True)
 settings.load_profile("fixed")
@@ -34,7 +36,7 @@ def pytest_collection_modifyitems(items):
     if sys.implementation.name != "cpython":
         for item in items:
             if item.get_closest_marker("cpython"):
-                item.add_marker(pytest.mark.skip(reason="about CPython itself: see the marker in pyproject.toml"))
+                item.add_marker(pytest.mark.skip(reason="not applicable: about CPython itself"))
 
 
 def pytest_collection_finish():

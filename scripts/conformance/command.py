@@ -31,7 +31,7 @@ def main(arguments: list[str] | None = None) -> int:
         runner = find(_FOLDER)
     except Unavailable as reason:
         print(f"conformance: skipped: {reason}")
-        return 1 if os.environ.get("CONFORMANCE_REQUIRED") else 0
+        return 1 if os.environ.get("CI") else 0
     _generate(runner)
     return _report(options.testee, _run(runner, options.testee), verbose=options.verbose)
 

@@ -23,7 +23,7 @@ def anyio_backend():
 def victim(request):
     """A server process for all attacks."""
     if not Path("/proc/self/clear_refs").exists():
-        pytest.skip("the cost of another process is read from Linux's /proc")
+        pytest.skip("not applicable: the cost of another process is read from Linux's /proc")
     started = Victim(request.param)
     yield started
     started.stop()

@@ -56,7 +56,7 @@ ENDINGS = {
 def raising(ending, backend):
     """Return a function that raises by ``ending``."""
     if ending == "foreign" and backend == "trio":
-        pytest.skip("trio has no foreign cancellation")
+        pytest.skip("not applicable: trio has no foreign cancellation")
 
     def end(*_):
         raise ENDINGS[ending]()

@@ -106,7 +106,7 @@ def test_names_of_folders(make: Make, folder: str) -> None:
     assert "class M(" in compile_protos([folder], [])["a/__init__.py"]
 
 
-@pytest.mark.skipif(os.pathsep != ":", reason="a folder cannot be called so there")
+@pytest.mark.skipif(os.pathsep != ":", reason="not applicable: a folder cannot be called so there")
 def test_a_folder_that_protoc_cannot_read(make: Make) -> None:
     """It would take the name for those of two folders."""
     make("a:b/a.proto")

@@ -82,13 +82,14 @@ def test_runner_of_the_environment_comes_first(monkeypatch: pytest.MonkeyPatch, 
 def test_a_machine_without_npm(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     """Where the runner cannot be had, one line says what would help; only CI may demand it."""
     monkeypatch.delenv("PROTOBUF_CONFORMANCE_RUNNER", raising=False)
+    monkeypatch.delenv("CI", raising=False)
     monkeypatch.setattr(runner.shutil, "which", lambda name: None)
     monkeypatch.setattr(command, "_FOLDER", tmp_path)
     assert command.main([]) == 0
     [line] = capsys.readouterr().out.splitlines()
     assert "npm is not here" in line
     assert "PROTOBUF_CONFORMANCE_RUNNER" in line
-    monkeypatch.setenv("CONFORMANCE_REQUIRED", "1")
+    monkeypatch.setenv("CI", "1")
     assert command.main([]) == 1
 
 

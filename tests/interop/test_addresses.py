@@ -27,7 +27,7 @@ def _has_ipv6():
 ADDRESSES = [
     "127.0.0.1:0",
     "localhost:0",
-    pytest.param("[::1]:0", marks=pytest.mark.skipif(not _has_ipv6(), reason="this machine has no IPv6")),
+    pytest.param("[::1]:0", marks=pytest.mark.skipif(not _has_ipv6(), reason="not applicable: no IPv6 here")),
     "unix:{directory}/socket",
 ]
 

@@ -63,7 +63,7 @@ async def test_case(case, client, protocol, anyio_backend, record_property):
     reason = NO_PADDING if case == "data_frame_padding" and client == "grpcio" else None
     record_property("interop", (case, f"{client}→http2_test", "plain", anyio_backend, reason))
     if reason:
-        pytest.skip(reason)
+        pytest.skip(f"not applicable: {reason}")
     async with misbehaving(case, protocol.ours.m) as (server, target):
         if client == "orbit":
             async with Channel(target) as channel:

@@ -124,7 +124,7 @@ async def test_case(case, client, server, transport, anyio_backend, record_prope
     note = reason or (gap.reason if gap else None)
     record_property("interop", (case, f"{client}→{server}", transport, anyio_backend, note))
     if reason:
-        pytest.skip(reason)
+        pytest.skip(f"not applicable: {reason}" if gap and reason == gap.reason else reason)
     note_flags(monkeypatch)
     protocol, security, peers = (request.getfixturevalue(name) for name in ("protocol", "security", "peers"))
     secure, soak = security[transport], cases.Soak.of(request.config.getoption("--soak", 10))

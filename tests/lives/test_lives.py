@@ -70,7 +70,7 @@ async def test_two_tasks_that_have_ended(made):
 async def test_a_block_over_two_tasks(made, anyio_backend_name):
     """``async with`` too may be entered and left in different ones, where the event loop does not forbid it."""
     if anyio_backend_name == "trio":
-        pytest.skip("trio ties a block to its task; open() and aclose() are free")
+        pytest.skip("not applicable: trio ties a block to its task; open() and aclose() are free")
     with anyio.fail_after(HANG):
         await in_a_task_of_its_own(made.__aenter__)
         await in_a_task_of_its_own(lambda: made.__aexit__(None, None, None))

@@ -125,7 +125,7 @@ async def test_a_cancelled_receive_loses_nothing():
 async def test_bytes_that_came_before_a_cancellation_from_outside(anyio_backend_name):
     """asyncio cancels a task whose bytes are there already; the next one gets them, as many as it asks for."""
     if anyio_backend_name != "asyncio":
-        pytest.skip("trio has no foreign cancellation")
+        pytest.skip("not applicable: trio has no foreign cancellation")
     import asyncio
 
     async with pair() as (near, far):
@@ -142,7 +142,7 @@ async def test_bytes_that_came_before_a_cancellation_from_outside(anyio_backend_
 async def test_bytes_keep_their_order_after_a_cancellation(anyio_backend_name):
     """Though the read before had filled its room, so that the socket is asked first: what is in hand is older."""
     if anyio_backend_name != "asyncio":
-        pytest.skip("trio has no foreign cancellation")
+        pytest.skip("not applicable: trio has no foreign cancellation")
     import asyncio
 
     async with pair() as (near, far):

@@ -55,7 +55,7 @@ async def test_topics():
 async def test_one_that_raises(name, anyio_backend, caplog):
     """The call and the other observers go on; the log has one line a minute, with the traceback."""
     if name == "foreign cancellation" and anyio_backend == "trio":
-        pytest.skip("trio has no foreign cancellation")
+        pytest.skip("not applicable: trio has no foreign cancellation")
     error = await ending(name)
 
     def fail(_):

@@ -225,7 +225,7 @@ KINDS = ["unary", "plain", "entered", "count", "grouped", "sum", "chat", "genera
 def skip_foreign(ending, backend):
     """Nobody can make a Cancelled on trio."""
     if ending == "foreign" and backend == "trio":
-        pytest.skip("trio has no foreign cancellation")
+        pytest.skip("not applicable: trio has no foreign cancellation")
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

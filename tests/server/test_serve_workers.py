@@ -263,7 +263,7 @@ async def test_whoever_is_cancelled_leaves_no_process():
 
 
 @pytest.mark.anyio
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems give no timeout to an accept")
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: other systems give no timeout to an accept")
 @pytest.mark.parametrize("path", ["", "s"])
 async def test_an_accept_does_not_wait(tmp_path, path):
     """Though a process that was given the socket has made it blocking, for all of them."""

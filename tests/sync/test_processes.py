@@ -232,7 +232,7 @@ with serving() as stub:
     assert run(program) == ["told", "again"]
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
 def test_a_forked_process_begins_anew():
     """Its channel connects again, the call of its parent is refused there, and goes on here."""
     program = """
@@ -259,7 +259,7 @@ with serving(Slow()) as stub:
     assert run(program) == ["first", "child", "anew", "forked", "again", "parent", "goes-on"]
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
 def test_a_wait_that_is_forked_ends():
     """A handler of signals forks while the main thread waits: the call is the parent's, and the child is told."""
     program = """

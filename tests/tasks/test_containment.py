@@ -193,11 +193,11 @@ async def test_what_could_not_be_started_is_not_waited_for():
         await owner.close()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="asyncio has eager tasks from 3.12 on")
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="not applicable: asyncio has eager tasks from 3.12 on")
 async def test_tasks_that_end_as_they_are_started(anyio_backend_name):
     """asyncio's eager tasks run before whoever starts them goes on; nobody waits for one that is over."""
     if anyio_backend_name != "asyncio":
-        pytest.skip("trio has no eager tasks")
+        pytest.skip("not applicable: trio has no eager tasks")
     import asyncio
 
     done = []

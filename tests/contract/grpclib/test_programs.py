@@ -75,7 +75,7 @@ def environment(generated):
 def test_graceful_exit(write, environment, loop, stage, code):
     """The first SIGTERM closes a server, the second ends the program, and so does one before the start."""
     if loop == "trio" and not write.for_trio:
-        pytest.skip("grpclib knows asyncio only")
+        pytest.skip("not applicable: grpclib knows asyncio only")
     command = [sys.executable, write("serving.py"), loop, stage]
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment

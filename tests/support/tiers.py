@@ -1,0 +1,77 @@
+"""A pytest plugin that splits the suite into two tiers: ``--tier=quick`` and ``--tier=slow``.
+
+Each case is in exactly one tier; without the option all cases run. The slow tier has:
+
+- the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
+- of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`;
+- of a test with many combinations of parameters, all but a sample in which each value occurs.
+
+The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
+"""
+
+from collections import defaultdict
+from hashlib import blake2b
+from pathlib import Path
+
+import pytest
+
+from support.chance import SEED
+
+TESTS = Path(__file__).parents[1]
+SLOW_FOLDERS = {"chaos", "frameworks", "interop"}
+"""Folders that the quick tier does not even import."""
+ALL_LOOPS = {"lives", "net", "tasks", "testing"}
+"""Folders whose subject differs between the event loops."""
+SAMPLE_ABOVE = 24
+"""The number of cases above which a test is sampled."""
+LOOP = "anyio_backend"
+
+
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=["quick", "slow"], help="run one tier of the suite (default: both)")
+
+
+def pytest_ignore_collect(collection_path, config):
+    return (config.getoption("tier") == "quick" and _folder(collection_path) in SLOW_FOLDERS) or None
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m and -k, which must not change the sample
+def pytest_collection_modifyitems(config, items):
+    tier = config.getoption("tier")
+    if tier is None:
+        return
+    quick, selected, deselected = quick_cases(items), [], []
+    for item in items:
+        (selected if (item in quick) == (tier == "quick") else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
+
+
+def quick_cases(items):
+    """Return the set of the items that belong to the quick tier."""
+    tests = defaultdict(list)
+    for item in items:
+        marked = item.get_closest_marker("slow") or item.get_closest_marker("stress")
+        if not marked and _folder(item.path) not in SLOW_FOLDERS:
+            tests[item.nodeid.partition("[")[0]].append(item)
+    return {item for cases in tests.values() for item in _sample(cases)}
+
+
+def _sample(cases):
+    """Yield each case of one test that adds something to those before it, in a shuffled order."""
+    all_loops, seen = _folder(cases[0].path) in ALL_LOOPS, set()
+    for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
+        parameters = case.callspec.params if hasattr(case, "callspec") else {}
+        values = [(name, id(value)) for name, value in parameters.items() if all_loops or name != LOOP]
+        features = set(values) if len(cases) > SAMPLE_ABOVE else {tuple(values)}
+        if not features <= seen:
+            seen |= features
+            yield case
+
+
+def _shuffled(name):
+    return blake2b(f"{SEED} {name}".encode()).digest()
+
+
+def _folder(path):
+    return path.relative_to(TESTS).parts[0] if TESTS in path.parents else None
