@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 TESTS = Path(__file__).parent
 DEADLINES = {"fail_after", "move_on_after", "fail_at", "move_on_at"}
 
@@ -23,6 +25,7 @@ def held(function: ast.AsyncFunctionDef) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
     """One that passes cancels the task in which anyio runs all tests, and on trio the suite then hangs for ever."""
     found = [

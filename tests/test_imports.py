@@ -70,6 +70,7 @@ def among(modules, names):
     return sorted(module for module in modules if any(f"{module}.".startswith(f"{name}.") for name in names))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "others"),
     [
@@ -87,6 +88,7 @@ def test_a_program_loads_what_it_uses(program, others):
     assert among(loaded, [*FEW, *others]) == []
 
 
+@pytest.mark.slow
 def test_a_node_needs_no_extra():
     """What the command adds is not loaded with the package that it is made of."""
     loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net.node.program")

@@ -43,6 +43,7 @@ def mixed(depth):
 SHAPES = [arrays, objects, mixed]
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_values_come_back(value):
     """All that JSON has is read as it was written, from text and from bytes."""
@@ -147,6 +148,7 @@ def test_every_reader_says_so(error, read):
         read()
 
 
+@pytest.mark.slow
 def test_nobody_reads_it_otherwise():
     """There is one function that reads JSON."""
     readers = {

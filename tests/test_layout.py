@@ -25,6 +25,7 @@ IMPURE = {"anyio", "asyncio", "logging", "os", "random", "select", "socket", "ss
 ASYNCHRONOUS = (ast.AsyncFunctionDef, ast.AsyncFor, ast.AsyncWith, ast.Await)
 
 
+@pytest.mark.slow
 @paths(MODULES)
 def test_imports_point_down(path):
     """A module imports its own package and what stands below it; for types also what stands beside it."""
@@ -42,6 +43,7 @@ def test_imports_point_down(path):
     assert wrong == []
 
 
+@pytest.mark.slow
 @paths(MODULES)
 def test_no_event_loop_is_imported(path):
     """anyio is the only door to an event loop."""
@@ -55,6 +57,7 @@ def _check_purity(path, *, types=True):
     assert [node.lineno for node in ast.walk(tree_of(path)) if isinstance(node, ASYNCHRONOUS)] == []
 
 
+@pytest.mark.slow
 @paths(sorted((ROOT / "wire").glob("*.py")))
 def test_the_protocol_core_is_pure(path):
     """wire/ has no I/O, no clock, no randomness, no log, and nothing to await."""
@@ -97,6 +100,7 @@ def test_only_types_are_shared_with_the_layers_above(path):
     }
 
 
+@pytest.mark.slow
 def test_only_net_opens_sockets():
     """Sockets are opened by net/ alone."""
     openers = set()
@@ -174,6 +178,7 @@ def _components():
     return names - {"__init__"}
 
 
+@pytest.mark.slow
 def test_layers_do_not_know_each_other_in_a_circle():
     """Who stands beside another may name it in its types, and then is not named by it."""
     graph = {name: set() for name in RANKS if name}
@@ -184,6 +189,7 @@ def test_layers_do_not_know_each_other_in_a_circle():
     assert circles(graph) == []
 
 
+@pytest.mark.slow
 def test_modules_import_each_other_in_no_circle():
     """Nor do modules, and imports for types count: who wants to read one of a circle has to read all of it."""
     graph = {name_of(path): set() for path in WRITTEN}

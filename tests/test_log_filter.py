@@ -130,6 +130,7 @@ def test_a_record_that_cannot_be_formatted():
         record.getMessage()
 
 
+@pytest.mark.slow
 def test_every_logger_has_the_filter():
     """Filters are not inherited, so each name that the package logs to is among those that have one."""
     used = {

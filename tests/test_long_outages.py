@@ -148,6 +148,7 @@ async def etcd():
         await network.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("story", [channel, pool, actor_link, raft, transactions, etcd])
 async def test_an_hour(story, caplog):
     """Each kind of peer: a warning a minute from each part of the library that wants to reach it, and no more."""

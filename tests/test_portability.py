@@ -71,6 +71,7 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "said"), [(MODULES, "all there\n"), (DISK, "one at a time\n")], ids=["all", "disk"]
 )

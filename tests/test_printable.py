@@ -23,6 +23,7 @@ def _acts(character):
     )
 
 
+@pytest.mark.slow
 def test_every_character_there_is():
     """Controls, separators of lines, marks of direction and half characters are escaped; what can be read stays."""
     for character in map(chr, range(sys.maxunicode + 1)):

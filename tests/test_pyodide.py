@@ -60,6 +60,7 @@ ConfigurationError: no thread can be started for blocking calls: can't start new
 """
 
 
+@pytest.mark.slow
 def test_calls_in_a_browser(tmp_path):
     """The example makes its four kinds of calls in memory; what needs the system is refused in one clear line."""
     program = (GREETER / "calls.py").read_text("utf-8")

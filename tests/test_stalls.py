@@ -43,6 +43,7 @@ async def test_patient():
 """
 
 
+@pytest.mark.slow
 def test_who_is_in_a_hurry_is_found(tmp_path):
     """On both loops, and it is said in which turns the clocks have jumped."""
     (tmp_path / "test_some.py").write_text(TESTS, "utf-8")

@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 from benchmarks.processes import Worker, WorkerFailed
 
+pytestmark = pytest.mark.slow
+
+
 _ECHO = "import sys\nfor line in sys.stdin: print(line, end='', flush=True)"
 _DEAF = "import signal\nsignal.signal(15, signal.SIG_IGN)\nprint('{}', flush=True)\nwhile True: signal.pause()"
 _SILENT = "import sys\nfor line in sys.stdin: pass"

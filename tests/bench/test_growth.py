@@ -8,7 +8,7 @@ from benchmarks.workers import measure
 
 import orbit_net
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 
 @pytest.mark.anyio

@@ -87,6 +87,7 @@ async def test_a_server_that_stands_still_is_not_flattered():
     assert found[1:] == [pytest.approx(expected, abs=0.03) for expected in (0.1, 0.4, 0.7)]
 
 
+@pytest.mark.slow
 async def test_a_closed_loop_says_less_about_it():
     """What the open one is for: the same server, and hardly one call in a hundred is slow."""
     async with virtual_time():

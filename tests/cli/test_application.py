@@ -73,6 +73,7 @@ def test_nothing_before_a_plain_command(capsys):
     assert "nothing may stand before the command health" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_without_the_extra():
     """Some commands work without typer; of the others, one line says what to install."""
     done = without_typer("--help")
@@ -164,6 +165,7 @@ def asked_by_a_shell(**variables):
     return subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
@@ -180,6 +182,7 @@ def test_completion(words, expected):
     assert asked_by_a_shell(_ORBIT_NET_COMPLETE="complete_bash", **variables).split() == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_script_of_a_shell(shell):
     """That is what ``--install-completion`` installs."""

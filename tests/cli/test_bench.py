@@ -24,6 +24,7 @@ def bench(grpcio, capsys):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["GetBook", "ListBooks", "AddBooks", "Talk"])
 def test_all_four_kinds(bench, method):
     """Each call is answered, whatever is a stream."""
@@ -46,6 +47,7 @@ def test_the_summary(bench):
     assert "\x1b" not in out
 
 
+@pytest.mark.slow
 def test_an_open_loop(bench):
     """With --rps and --duration the calls are as many as are due."""
     _, out, _ = bench("GetBook", "-z", "0.5", "--rps", "40", "-O", "json")
@@ -78,6 +80,7 @@ def test_mistakes_are_lines(bench, tmp_path):
     assert bench("GetBook", target="localhost:1")[0] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_ctrl_c_ends_it_with_the_report(grpcio):

@@ -152,6 +152,7 @@ def test_unknown_fields_are_left_out_on_demand(call):
     assert status == 0
 
 
+@pytest.mark.slow
 def test_descriptors_from_files(call, protoset):
     """``--protoset`` and ``--proto`` take the place of reflection."""
     for options in (["--protoset", str(protoset)], ["--proto", "library.proto", "-I", str(LIBRARY_PROTO.parent)]):
@@ -206,6 +207,7 @@ def test_a_reply_that_json_has_not(call):
     assert f"seconds: {1 << 60}" in out
 
 
+@pytest.mark.slow
 def test_descriptors_of_another_server(call, tmp_path):
     """A reply that does not fit them is no traceback."""
     methods = "rpc GetBook(Any) returns (Book);"
@@ -232,6 +234,7 @@ def test_nobody_there(call):
     assert "Connection refused" in err
 
 
+@pytest.mark.slow
 def test_replies_come_while_requests_are_typed(grpcio):
     """At a terminal, each reply is shown while the input is open; the server's end is the command's."""
     master, slave = pty.openpty()
@@ -259,6 +262,7 @@ def certificates(tmp_path_factory):
     return folder
 
 
+@pytest.mark.slow
 def test_tls(protoset, certificates, capsys):
     """The options are those of grpcurl; what is wrong with a handshake is said."""
     ca, certificate, key = (str(certificates / name) for name in ("ca.crt", "server.crt", "server.key"))

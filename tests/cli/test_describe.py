@@ -66,6 +66,7 @@ def test_services(grpcio, capsys):
     assert printed_by(capsys, "list", "--plaintext", grpcio, "library.v1.Library").splitlines() == methods
 
 
+@pytest.mark.slow
 def test_files(protoset, capsys):
     """Files tell of themselves without a server, and have comments."""
     assert printed_by(capsys, "list", "--protoset", str(protoset)) == "grpc.health.v1.Health\nlibrary.v1.Library\n"

@@ -10,7 +10,11 @@ from orbit_net.cli import main
 
 GRPCURL = os.environ.get("GRPCURL") or shutil.which("grpcurl")
 
-pytestmark = [pytest.mark.once, pytest.mark.skipif(GRPCURL is None, reason="grpcurl is not installed")]
+pytestmark = [
+    pytest.mark.once,
+    pytest.mark.skipif(GRPCURL is None, reason="grpcurl is not installed"),
+    pytest.mark.slow,
+]
 
 LIBRARY = "library.v1.Library"
 

@@ -102,6 +102,7 @@ def test_json(target, capsys):
     assert json.loads(capsys.readouterr().out) == {"service": "", "status": "SERVING"}
 
 
+@pytest.mark.slow
 def test_a_probe_loads_little(target):
     """It has 0.3 s for everything, Python's start included, and most of them go into loading modules."""
     command = [sys.executable, "-c", PROGRAM, "health", "--plaintext", target]

@@ -70,6 +70,7 @@ def orbit_net(capsysbinary, monkeypatch):
     return run
 
 
+@pytest.mark.slow
 @needs_etcdctl
 @clusters(1)
 def test_both_commands_print_the_same(cluster, orbit_net):
@@ -93,6 +94,7 @@ def test_both_commands_print_the_same(cluster, orbit_net):
     assert listed["members"] == json.loads(etcdctl(endpoint, "member", "list", "-w", "json")[1])["members"]
 
 
+@pytest.mark.slow
 @clusters(3)
 def test_any_member_will_do(cluster, orbit_net, tmp_path):
     """The leader is found, and a member that is away is passed over."""
@@ -113,6 +115,7 @@ def test_any_member_will_do(cluster, orbit_net, tmp_path):
     assert saved.stat().st_size % 512 == 32
 
 
+@pytest.mark.slow
 def test_members_come_and_go(orbit_net):
     """A node that runs is added by its address, and taken out by its name."""
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members(2, newcomers=1)) as servers:
@@ -138,6 +141,7 @@ def test_what_is_saved_can_be_looked_into(orbit_net, tmp_path):
     assert main(["snapshot", "status", str(tmp_path / "none")]) == 1
 
 
+@pytest.mark.slow
 @clusters(1)
 def test_a_watch_prints_what_happens(cluster, orbit_net):
     """From a revision on, until it is interrupted; one that begins too early says so."""

@@ -6,6 +6,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from orbit_net.cli.schema import Schema, proto_text
 from orbit_net.cli.schema.files import DescriptorFiles, read_protos
 
+pytestmark = pytest.mark.slow
+
+
 PROTO2 = r"""syntax = "proto2";
 package odd;
 import "google/protobuf/descriptor.proto";

@@ -13,7 +13,7 @@ from support.patience import HANG
 from support.terminal import Terminal
 
 # The command has an event loop of its own, which is the same whatever the nodes run on.
-pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
+pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"]), pytest.mark.slow]
 
 COMMAND = [sys.executable, "-m", "orbit_net.cli"]
 

@@ -32,6 +32,7 @@ def anyio_backend(request):
     return request.param
 
 
+@pytest.mark.slow
 async def test_a_leader_is_lost():
     """What the screen says is so: who leads, what the actors do, who is gone, and who leads then."""
     peers = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}

@@ -39,6 +39,7 @@ async def functions(stub, **options):
     return called / ROUNDS
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 async def test_a_deadline_is_cheap():
     """The same one or another one each time: no timer of the event loop, no look at headers that are known."""
@@ -51,6 +52,7 @@ async def test_a_deadline_is_cheap():
     assert other - plain < 40
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 async def test_constant_metadata_is_cheap_beside_what_varies():
     """Fifty entries that are the same each time cost the client two functions each, and the server none."""
@@ -69,6 +71,7 @@ async def passing(call, proceed):
     await proceed(call)
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 async def test_an_interceptor_that_passes_on_is_cheap():
     """On a server it is itself and the chain; on a client there is the scope that holds its deadline."""

@@ -188,6 +188,7 @@ async def test_only_one_task_may_receive():
         await call.end()
 
 
+@pytest.mark.slow
 async def test_a_response_stream_that_is_left():
     """Leaving the block, aclose() and collecting the object all cancel the call."""
     service = Endless()

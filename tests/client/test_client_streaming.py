@@ -107,6 +107,7 @@ async def test_an_error_ends_the_call(kind):
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 async def test_the_deadline_and_the_caller_end_the_call(kind):
     """Neither a deadline nor a cancellation waits for the iterator, which is closed when the call is over."""

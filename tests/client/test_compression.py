@@ -241,6 +241,7 @@ async def test_the_limits_count_uncompressed_bytes():
             await assert_no_leaks(ours, channel)
 
 
+@pytest.mark.slow
 async def test_many_compressed_messages_return_their_credit():
     """Windows count what travelled: many times the window passes through one call."""
     noise = Random(1).randbytes(30_000).hex().encode()

@@ -49,6 +49,7 @@ def complaints(owner):
     return [subchannel._slower for subchannel in owner.transport.subchannels if subchannel._slower > 1]
 
 
+@pytest.mark.slow
 async def test_a_quiet_watch():
     """It is there after a day, on the connection that it began on, and tells the next change."""
     health = HealthRegistry()
@@ -67,6 +68,7 @@ async def test_a_quiet_watch():
         assert connection.wire.counters.keepalives >= DAY / 30 - 1
 
 
+@pytest.mark.slow
 async def test_a_quiet_pool():
     """Connections that a pool keeps without calls are pinged and stay; only their age of an hour replaces them."""
     async with (
@@ -98,6 +100,7 @@ class Quiet:
         return "hello"
 
 
+@pytest.mark.slow
 async def test_quiet_actor_streams():
     """The stream between two nodes is the same after a day, whichever settings the nodes leave open."""
     infos = [

@@ -76,6 +76,7 @@ async def test_send_message(every):
     await every(scenario, least=0)
 
 
+@pytest.mark.slow
 async def test_send_message_that_waits_for_room(every):
     """A message larger than all windows, cancelled while it waits for room, still arrives whole."""
 
@@ -191,6 +192,7 @@ async def test_leaving_the_block(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["unary", "sum", "count", "chat"])
 async def test_whole_calls(every, kind):
     """A call of a stub, cancelled anywhere, leaves a channel that works."""

@@ -163,6 +163,7 @@ async def test_two_streams_share_the_connection():
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 async def test_sixteen_mebibytes():
     """With raised limits a message of 16 MiB goes there and back, many times larger than the windows."""
     size = 16 * 2**20

@@ -152,6 +152,7 @@ class TestInVirtualTime:
             await anyio.sleep(1)  # answers that are under way arrive
             return seconds, channel.hedging
 
+    @pytest.mark.slow
     async def test_a_stalled_server_of_three(self):
         """The 99th percentile is about twice the median, and every second completion is told of.
 
@@ -169,6 +170,7 @@ class TestInVirtualTime:
         assert len(completed) == CALLS
         assert completed.total() - CALLS == tally.duplicates
 
+    @pytest.mark.slow
     async def test_completions_that_cross(self):
         """With a delay below the service time calls are often completed twice, and each time that is told of."""
         random = Random(SEED + 1)
@@ -180,6 +182,7 @@ class TestInVirtualTime:
         assert sum(service.begun for service in services) == CALLS // 2 + tally.hedges
         print(f"seed {SEED + 1}: {tally!r}")
 
+    @pytest.mark.slow
     async def test_everything_at_once(self):
         """Slow, failing and refusing servers, lost connections, deadlines, callers that leave: every call ends, and
         nothing is left of any.

@@ -51,6 +51,7 @@ async def test_a_unary_call(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_a_stream_of_replies(every):
     """So does one with many replies."""
 

@@ -77,6 +77,7 @@ async def test_our_server_tells_our_client(monkeypatch):
         assert await stub.unary(b"x") == b"x"
 
 
+@pytest.mark.slow
 async def test_a_dead_server(monkeypatch):
     """The call ends with UNAVAILABLE and says keepalive."""
     monkeypatch.setattr("orbit_net.wire.keepalive.LEAST_TIME", 0.02)
@@ -119,6 +120,7 @@ async def test_bandwidth_probes_are_no_strikes():
         assert trailers == {"grpc-status": "0"}
 
 
+@pytest.mark.slow
 async def test_the_adaptive_window_of_both_ends():
     """Our probes are welcome at our own server and client, with the strictest of strikes."""
     strict = ServerKeepaliveSettings(min_ping_interval=7_200)

@@ -106,6 +106,7 @@ async def first_answer(stub, **options):
             return anyio.current_time() - began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True], ids=["refused", "silent"])
 @pytest.mark.parametrize("breaker", [DEFAULT, None], ids=["breaker", "no breaker"])
 @pytest.mark.parametrize("length", LENGTHS)
@@ -131,6 +132,7 @@ async def test_no_call_during_an_outage(length):
         assert await stub.unary(b"x") == b"x"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", LENGTHS)
 async def test_the_circuit_closes_without_a_caller(length):
     """A node that is back is found in the background: the first call after that succeeds, however late it comes."""

@@ -97,6 +97,7 @@ def scheme():
     unregister_resolver("vault")
 
 
+@pytest.mark.slow
 async def test_a_target_of_a_user(scheme, caplog):
     """A resolver of the user's gets the whole target, and no text about the channel or its pool does."""
     caplog.set_level(logging.DEBUG)

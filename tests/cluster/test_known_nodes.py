@@ -88,6 +88,7 @@ def certified(directory, authority, name, hosts=()):
     return files, ClusterSecurity(tls=files.config())
 
 
+@pytest.mark.slow
 async def test_a_web_shop_is_no_node(tmp_path):
     """Its certificate is of the same authority: it invokes actors, and is neither believed nor served as a node."""
     authority = Authority()
@@ -122,6 +123,7 @@ async def test_a_web_shop_is_no_node(tmp_path):
         await visit(members)
 
 
+@pytest.mark.slow
 async def test_certificates_change(tmp_path):
     """New ones, of the same names, are taken for the same nodes; no invocation is lost by it."""
     authority = Authority()
@@ -137,6 +139,7 @@ async def test_certificates_change(tmp_path):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_the_secret_changes():
     """Node by node and step by step, while everybody invokes everybody; no invocation is lost by it."""
     members = [Member(name, ClusterSecurity(secret=ClusterSecret(OLD))) for name in NAMES]

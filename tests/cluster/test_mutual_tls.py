@@ -26,7 +26,7 @@ from support.raftmembers import CONFIG, stand
 from support.settle import until
 from support.txnet import BankAccount, account, transfer
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
 NAMES = "abc"
 TOKEN = "the-cluster"

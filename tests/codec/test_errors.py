@@ -252,6 +252,7 @@ def test_a_message_of_another_class():
         CODEC.encode(second(), first)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=100)
 def test_two_members_of_a_oneof(data):

@@ -34,6 +34,7 @@ few = settings(max_examples=60, suppress_health_check=list(HealthCheck))
 classes = pytest.mark.parametrize("name", CLASSES)
 
 
+@pytest.mark.slow
 @classes
 @few
 @given(st.data())
@@ -50,6 +51,7 @@ def test_round_trip(name, data):
     assert CODEC.decode(read.SerializeToString(), cls) == message
 
 
+@pytest.mark.slow
 @few
 @given(st.data())
 def test_unpacked(data):
@@ -65,6 +67,7 @@ long = st.one_of(part, st.integers(315_575_999_999, 315_576_000_001), st.just(2*
 sign = st.sampled_from([-1, 1])
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(long, st.one_of(part, st.integers(0, 10**9)), sign, sign)
 def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
@@ -91,6 +94,7 @@ def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
     assert back.nanos == nanos - int(math.fmod(nanos, 1000))
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.timedeltas())
 def test_timedeltas(span):
@@ -103,6 +107,7 @@ def test_timedeltas(span):
         CODEC.encode(message, ours.WellKnown)
 
 
+@pytest.mark.slow
 @classes
 @few
 @given(st.data())

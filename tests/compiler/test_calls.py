@@ -33,6 +33,7 @@ def _shop(services: ModuleType, shop: ModuleType, haggle: Any) -> Any:
     return Shop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["coroutine", "generator"])
 async def test_four_kinds(services: ModuleType, shop: ModuleType, load: Any, form: str) -> None:
     """Each kind of call carries its messages, full duplex in either form that a base accepts."""

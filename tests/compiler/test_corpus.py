@@ -13,6 +13,8 @@ from orbit_net.server import Service
 from support.google_classes import Generated, compare, fill
 from support.hard_protos import Corpus, corpus
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", range(10))
 def test_right(seed: int, tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 
+import pytest
 from google.protobuf.descriptor_pb2 import FieldOptions, FileDescriptorProto, FileDescriptorSet
 from grpc_tools import protoc
 
@@ -46,6 +47,7 @@ def test_services_of_a_package_share_them(load: Callable[[str], ModuleType]) -> 
     assert services.IdleBase().__descriptors__() is services.ShopBase().__descriptors__()
 
 
+@pytest.mark.slow
 def test_defaults_that_were_written_stay(tmp_path: Path) -> None:
     """What a file says although it is the default is told, too, and so are the options that only its users know."""
     (tmp_path / "a.proto").write_text(
@@ -67,6 +69,7 @@ def test_defaults_that_were_written_stay(tmp_path: Path) -> None:
     assert text.isascii()
 
 
+@pytest.mark.slow
 def test_stubs_do_not_read_them() -> None:
     """Who does not use reflection does not pay: importing stubs, and serving them, leaves the descriptors alone."""
     script = (

@@ -71,6 +71,7 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Generated]:
     made.forget()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", [name.removesuffix(".proto") for name in PROTOS])
 def test_bytes_of_google(generated: Generated, package: str) -> None:
     """What google.protobuf has written is known to the last field, and is written again byte for byte."""
@@ -153,6 +154,7 @@ def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:
         CODEC.encode(module.M(r36=[300]), module.M)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
@@ -183,6 +185,7 @@ def test_refused(gen: Gen, text: str, complaint: str) -> None:
     assert gen({"dir/a.proto": text}).startswith(f"dir/a.proto: {complaint}")
 
 
+@pytest.mark.slow
 def test_refused_in_an_import(gen: Gen) -> None:
     """So it is in a file that another one imports; descriptor.proto, which is for options, is not in the way."""
     options = 'import "google/protobuf/descriptor.proto"; extend google.protobuf.FieldOptions { string unit = 50001; }'

@@ -20,11 +20,13 @@ def _gen(protos: Path, out: Path, *options: str) -> int:
     return main(["gen", f"--proto-path={protos}", f"--out={out}", *options, *files])
 
 
+@pytest.mark.slow
 def test_committed_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
     """What is committed under orbit_net/proto is what the protos give today."""
     assert _gen(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", "--check") == 0, capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A run names the files that it changes, and the next one changes none."""
     assert _gen(protos, tmp_path) == 0
@@ -34,6 +36,7 @@ def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.
     assert capsys.readouterr().out == ""
 
 
+@pytest.mark.slow
 def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """``--check`` fails with a line for each file that would change, and leaves all of them as they are."""
     assert _gen(protos, tmp_path) == 0
@@ -49,6 +52,7 @@ def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.Captu
     assert not missing.exists()
 
 
+@pytest.mark.slow
 def test_errors_of_protoc(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A file that protoc refuses ends in protoc's words and status 1, and nothing is written."""
     broken = tmp_path / "broken.proto"
@@ -73,6 +77,7 @@ def test_file_outside_the_proto_paths(tmp_path: Path) -> None:
         compile_protos([str(tmp_path / "a.proto")], [tmp_path / "in"])
 
 
+@pytest.mark.slow
 def test_comments_that_are_not_in_utf_8(tmp_path: Path) -> None:
     """protoc lets them pass, and so do we: such files are old, and of others. What they say is lost."""
     text = 'syntax = "proto3"; package a;\n// café\nmessage M {}\n// é\nservice S {}'
@@ -80,6 +85,7 @@ def test_comments_that_are_not_in_utf_8(tmp_path: Path) -> None:
     assert "Calls the service ``a.S``." in compile_protos([str(tmp_path)])["a/services.py"]
 
 
+@pytest.mark.slow
 def test_protos_that_apis_of_google_import(tmp_path: Path) -> None:
     """They are found by the names that these APIs use, and what only compilers read is no module."""
     imports = ["api/annotations", "api/field_behavior", "longrunning/operations", "rpc/error_details", "type/latlng"]
@@ -93,6 +99,7 @@ def test_protos_that_apis_of_google_import(tmp_path: Path) -> None:
     assert "google/api/__init__.py" not in files
 
 
+@pytest.mark.slow
 def test_same_text_from_anywhere(protos: Path, tmp_path: Path, generated: dict[str, str]) -> None:
     """Neither the working directory nor what lies in it, nor the hash seed, changes what is generated."""
     (tmp_path / "ruff.toml").write_text("line-length = 40\nindent-width = 2\n", encoding="utf-8")
@@ -110,6 +117,7 @@ def test_same_text_from_anywhere(protos: Path, tmp_path: Path, generated: dict[s
     assert written == generated
 
 
+@pytest.mark.slow
 def test_generated_code_needs_no_compiler() -> None:
     """The generated packages of orbit_net import neither the compiler, nor grpcio, nor google.protobuf."""
     modules = [

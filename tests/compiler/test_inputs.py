@@ -98,6 +98,7 @@ def test_a_hidden_file(make: Make) -> None:
         find_inputs(["one", "two"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["with blank", "a=b", "ünï", "@here", "-x", "it's"])
 def test_names_of_folders(make: Make, folder: str) -> None:
     """What a folder is called makes no difference to protoc."""

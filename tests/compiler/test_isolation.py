@@ -20,6 +20,7 @@ PROTO = 'syntax = "proto3"; package a; message M { string x = 1; } service S { r
 TRAPS = ("betterproto2_compiler", "google", "grpc", "grpc_tools", "jinja2", "json", "ruff", "typing_extensions")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("packages", ["", os.pathsep, os.curdir])
 def test_nothing_of_the_working_directory_is_imported(tmp_path: Path, packages: str) -> None:
     """Neither by the command nor by the tools that it runs, also where PYTHONPATH has an entry that means 'here'."""
@@ -102,6 +103,7 @@ def test_pruning_stays_inside(out: Path) -> None:
     assert (out / "kept.py").read_text("utf-8") == (out / "away" / "__init__.py").read_text("utf-8") == MARK
 
 
+@pytest.mark.slow
 def test_the_command_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A package of generated code that is a link to somewhere else is a mistake with a text."""
     (tmp_path / "a.proto").write_text(PROTO, encoding="utf-8")

@@ -72,6 +72,7 @@ def test_the_names_are_those_of_the_classes() -> None:
     assert set(dir(betterproto2.Message)) <= FIELDS
 
 
+@pytest.mark.slow
 def test_rpcs_called_like_any_attribute() -> None:
     """Whatever an rpc is called, a stub and a base keep what they are made of."""
     names = sorted(name for name in METHODS if not name.startswith("__"))
@@ -87,6 +88,7 @@ def test_rpcs_called_like_any_attribute() -> None:
             assert all(getattr(made, name) is getattr(original, name) for name in _attributes(original) - {"_abc_impl"})
 
 
+@pytest.mark.slow
 def test_rpcs_with_two_underscores() -> None:
     """Names that Python has a meaning for keep one of their underscores."""
     names = [*sorted(name for name in METHODS if name.startswith("__")), "__x", "__call__", "__"]
@@ -114,6 +116,7 @@ def test_rpcs_that_become_one(names: list[str], twins: str) -> None:
     assert f"a.proto: the rpcs {twins} of a.Svc would both be called" in _rpcs(names)[1]
 
 
+@pytest.mark.slow
 def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -> None:
     """They get an underscore, and the messages do all that messages do."""
     names = sorted(name for name in FIELDS if not name.startswith("__") and pythonize_field_name(name) == name)
@@ -130,6 +133,7 @@ def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -
     assert Codec().decode(Codec().encode(outer, module.N), module.N) == module.N.parse(bytes(outer)) == outer
 
 
+@pytest.mark.slow
 def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
     """They keep one of them, so that Python makes no other name of them."""
     names = ["__x", "__class__", "__init__", "__", "__Upper_case"]
@@ -144,6 +148,7 @@ def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
 KEYWORDS = ["class", "None", "import", "lambda", "async", "def", "True", "match", "type", "int", "list", "str", "self"]
 
 
+@pytest.mark.slow
 def test_keywords_and_builtins(gen: Gen, imported: Import) -> None:
     """Fields, rpcs, oneofs and enum values called like keywords and builtins are generated."""
     fields = "\n".join(
@@ -197,6 +202,7 @@ def test_map_entries_are_no_classes(gen: Gen, imported: Import) -> None:
     assert module.Foo.parse(bytes(message)) == message
 
 
+@pytest.mark.slow
 def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
     """Line ends of other systems, quotes, backslashes and control characters do no harm."""
     text = '// One\r\n// "two" \\N \x0c \x7f """three"""\r\nmessage M {\r\n  // end"\r\n  int32 a = 1; // \\\r\n}\r\n'
@@ -205,6 +211,7 @@ def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
     assert imported("a.services").SStub.__doc__ == "four\\x0c"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
@@ -257,6 +264,7 @@ def test_refused(gen: Gen, text: str, complaint: str) -> None:
     assert gen(_proto(text)).startswith(f"a.proto: {complaint}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("packages", "complaint"),
     [
@@ -286,6 +294,7 @@ def test_packages_refused(gen: Gen, packages: list[str], complaint: str) -> None
     )
 
 
+@pytest.mark.slow
 def test_imports_that_become_one(gen: Gen) -> None:
     """Two packages that a module would import under one name are refused."""
     protos = _proto("message M {}", "z.fooBar") | _proto("message M {}", "z.foo_bar")
@@ -295,6 +304,7 @@ def test_imports_that_become_one(gen: Gen) -> None:
     )
 
 
+@pytest.mark.slow
 def test_output_that_cannot_be_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What the disk refuses is one line as well."""
     proto = tmp_path / "a.proto"
@@ -315,6 +325,7 @@ names = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(names)
 def test_fields_of_any_names(found: list[str]) -> None:

@@ -9,6 +9,9 @@ import pytest
 
 from orbit_net.cli import main
 
+pytestmark = pytest.mark.slow
+
+
 Run = Callable[..., tuple[int, list[str], list[str]]]
 PROTO = 'syntax = "proto3"; package {}; message M {{}} service S {{ rpc Do(M) returns (M); }}'
 

@@ -14,6 +14,9 @@ import pytest
 from orbit_net.cli import main
 from orbit_net.compiler import CompileError, compile_protos
 
+pytestmark = pytest.mark.slow
+
+
 GREETER = """syntax = "proto3";
 package greeter;
 import "google/api/annotations.proto";

@@ -10,6 +10,9 @@ import pytest
 
 from orbit_net.cli import main
 
+pytestmark = pytest.mark.slow
+
+
 Complain = Callable[..., list[str]]
 
 

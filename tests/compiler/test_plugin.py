@@ -30,6 +30,7 @@ def _protoc(protos: Path, out: Path, *options: str) -> subprocess.CompletedProce
     return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
 
 
+@pytest.mark.slow
 def test_protoc_runs_the_plugin(protos: Path, tmp_path: Path, generated: dict[str, str]) -> None:
     """protoc with the plugin writes the same text as orbit-net gen, under the module name that is asked for."""
     done = _protoc(protos, tmp_path, "--orbit_net_opt=module=stubs")
@@ -42,6 +43,7 @@ def test_protoc_runs_the_plugin(protos: Path, tmp_path: Path, generated: dict[st
     assert sync == generated["acme/shop/v1/services_sync.py"]
 
 
+@pytest.mark.slow
 def test_the_plugin_writes_messages(protos: Path, tmp_path: Path, generated: dict[str, str]) -> None:
     """With the option for it, it writes all that orbit-net gen writes, also of files that are not of proto3."""
     done = _protoc(protos, tmp_path, "--orbit_net_opt=messages")
@@ -58,6 +60,7 @@ def test_the_plugin_writes_messages(protos: Path, tmp_path: Path, generated: dic
     assert "from message_pool import" in (tmp_path / "a" / "__init__.py").read_text("utf-8")
 
 
+@pytest.mark.slow
 def test_protoc_shows_errors_of_the_plugin(protos: Path, tmp_path: Path) -> None:
     """An unknown option ends in one line by protoc, not in a traceback."""
     done = _protoc(protos, tmp_path, "--orbit_net_opt=modul=stubs")
@@ -68,6 +71,7 @@ def test_protoc_shows_errors_of_the_plugin(protos: Path, tmp_path: Path) -> None
     )
 
 
+@pytest.mark.slow
 def test_input_that_is_no_request() -> None:
     """Bytes that protoc would not send end in one line and status 1."""
     done = subprocess.run([PLUGIN], input=b"\n", capture_output=True, check=False)
@@ -183,6 +187,7 @@ def test_only_the_files_asked_for() -> None:
     assert (response.error, response.file) == ("", [])
 
 
+@pytest.mark.slow
 def test_without_a_package() -> None:
     """Services of a file without a package go to the top, with routes that have no package either."""
     file, *others = _generate(_file("M", package="", Do=".M")).file

@@ -15,6 +15,9 @@ import orbit_net
 from orbit_net.compiler import compile_protos, write
 from support.node_tools import node_tool
 
+pytestmark = pytest.mark.slow
+
+
 USER = Path(__file__).parent / "user"
 # Where it is not installed, a type checker must be told.
 SOURCE = [str(path) for path in [Path(orbit_net.__file__).parents[1]] if path.name != "site-packages"]

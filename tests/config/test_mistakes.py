@@ -173,6 +173,7 @@ async def test_a_deadline_is_an_object_of_grpclib(deadline):
                 await EchoStub(other).unary(b"x")
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_an_option_of_a_stub_that_is_none(name):
     """``having`` names what it does not know, and what it knows."""
@@ -381,6 +382,7 @@ def objects(value, path=""):
             yield from objects(part, f"{path}[{index}]")
 
 
+@pytest.mark.slow
 @given(st.text(min_size=1), st.integers(0, 100))
 def test_an_unknown_key_of_a_service_config(key, place):
     """Whatever it is and wherever it stands, the error has its path, and the keys that are known there."""
@@ -507,6 +509,7 @@ async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
         assert len(await ref.invoke("give", 3_000_000)) == 3_000_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", [[], ["--check"]])
 def test_generated_code_cannot_go_below_a_file(tmp_path, capsys, extra):
     """One line that names the place, and the exit status 1."""

@@ -143,12 +143,14 @@ def test_a_setting_that_is_no_time_is_refused_by_name(kind, field, value):
     assert "a number or a timedelta" in text
 
 
+@pytest.mark.slow
 @given(TIMES)
 def test_durations(value):
     """A number of any kind, or a timedelta."""
     assert duration("x", value) == timeout_of(value) == seconds(value)
 
 
+@pytest.mark.slow
 @given(NO_TIME, st.booleans(), st.booleans())
 def test_what_is_no_duration(value, zero, endless):
     """Anything else is refused, whatever else is allowed, and is quoted."""

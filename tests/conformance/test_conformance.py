@@ -68,6 +68,7 @@ def test_dialogue(monkeypatch: pytest.MonkeyPatch) -> None:
     assert answers.getvalue() == b"".join(LENGTH.pack(5) + b"\x0a\x03" + key for key in (b"one", b"two"))
 
 
+@pytest.mark.slow
 def test_runner_of_the_environment_comes_first(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """PROTOBUF_CONFORMANCE_RUNNER names a program, with its protos beside its folder."""
     program = tmp_path / "bin" / "runner"

@@ -266,6 +266,7 @@ async def test_5_ping_flood_to_a_client():
 # --- 6: rapid resets go unpunished -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_6_rapid_resets():
     """CVE-2023-44487: requests opened and reset at once end in GOAWAY(ENHANCE_YOUR_CALM), and no handler is left."""
     handlers = 0

@@ -137,6 +137,7 @@ async def test_grpclib_server(plugin, script):
             await script(plugin, plugin.RelayStub(channel))
 
 
+@pytest.mark.slow
 async def test_many_calls_of_grpclib_client(plugin):
     """Calls of grpclib's client beyond the concurrent streams that we allow wait and succeed."""
 
@@ -151,6 +152,7 @@ async def test_many_calls_of_grpclib_client(plugin):
         await in_thread(run, host, port)
 
 
+@pytest.mark.slow
 async def test_many_calls_to_grpclib_server(plugin):
     """Our calls share one connection to grpclib's server."""
     with grpclib_server([service(plugin)]) as target:

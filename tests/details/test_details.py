@@ -108,6 +108,7 @@ def test_any_bytes(data):
     assert isinstance(StatusDetailsCodec().unpack(packed), (AnyMessage, BadRequest))
 
 
+@pytest.mark.slow
 @given(st.lists(st.builds(AnyMessage, type_url=st.text(max_size=20), value=st.binary(max_size=20)), max_size=4))
 def test_unknown_messages_are_kept(packed):
     """They come out as they went in."""

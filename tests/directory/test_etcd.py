@@ -35,7 +35,7 @@ from support.etcd_server import FAST, STEADY, etcd, forsake, needs_etcd
 from support.patience import HANG, until_begun
 from support.settle import until
 
-pytestmark = [pytest.mark.anyio, needs_etcd]
+pytestmark = [pytest.mark.anyio, needs_etcd, pytest.mark.slow]
 
 
 def info(name, *types, port=1):

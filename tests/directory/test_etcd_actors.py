@@ -19,7 +19,7 @@ from support.cluster import Ledger
 from support.etcd_server import FAST, STEADY, etcd, forsake, needs_etcd
 from support.settle import until
 
-pytestmark = [pytest.mark.anyio, needs_etcd]
+pytestmark = [pytest.mark.anyio, needs_etcd, pytest.mark.slow]
 
 
 @asynccontextmanager

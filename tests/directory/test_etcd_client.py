@@ -16,6 +16,7 @@ from support.patience import HANG, until_begun
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_a_try_cut_short_hides_no_reason():
     """Whoever waited in vain is told why etcd was not reached, though the last try still waited for a connection."""
     connections, told = 0, ""

@@ -154,6 +154,7 @@ async def interview(channel):
     return asked.answers
 
 
+@pytest.mark.slow
 @needs_etcd
 async def test_the_double_answers_as_etcd_does():
     """Every answer and every refusal, word for word."""

@@ -10,7 +10,7 @@ from support.checkpoints import at_every_checkpoint
 from support.etcd_server import FAST, STEADY, etcd, needs_etcd
 from support.settle import until
 
-pytestmark = [pytest.mark.anyio, needs_etcd]
+pytestmark = [pytest.mark.anyio, needs_etcd, pytest.mark.slow]
 
 
 def info(name):

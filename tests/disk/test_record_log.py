@@ -340,6 +340,7 @@ class Interruptible(LocalFiles):
         return super().__getattribute__(name)
 
 
+@pytest.mark.slow
 def test_a_crash_between_any_two_steps_loses_nothing(tmp_path):
     """Neither at the first start, nor where a segment is full, nor in a checkpoint."""
     for at in range(200):
@@ -373,6 +374,7 @@ def test_a_crash_between_any_two_steps_loses_nothing(tmp_path):
 # --- damage --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acknowledged", [True, False])
 @pytest.mark.parametrize("last", [BATCHES[2], [b"a" * 520], [bytes(600) + b"\x01" + bytes(1500)]])
 def test_a_flipped_bit_is_refused(tmp_path, copies, acknowledged, last):
@@ -394,6 +396,7 @@ def test_a_flipped_bit_is_refused(tmp_path, copies, acknowledged, last):
         flip(log, bit)
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_any_other_file_is_refused_or_does_no_harm(tmp_path):
     """The manifest, the mark and a checkpoint have checksums as well."""
     whole = tmp_path
@@ -460,6 +463,7 @@ def test_without_any_file_the_log_is_another_one(tmp_path):
     log.close()
 
 
+@pytest.mark.slow
 def test_a_truncated_file_is_refused(tmp_path, copies):
     """At any length, that of whole records included."""
     whole = tmp_path / "whole"

@@ -47,6 +47,7 @@ def port(tmp_path_factory):
         server.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "printed"), EXAMPLES, ids=[command[:40] for command, _ in EXAMPLES])
 def test_a_command(command, printed, port, capsys, monkeypatch):
     """It prints what the page says, on both streams together."""
@@ -65,6 +66,7 @@ def test_a_measurement(command, port, capsys, monkeypatch, tmp_path):
     assert capsys.readouterr().out.partition("Status\n")[2].split()[0] == "OK"
 
 
+@pytest.mark.slow
 def test_every_command_is_on_the_page():
     """The table names them all."""
     table = PAGE.partition("| command |")[2].partition("\n\n")[0]

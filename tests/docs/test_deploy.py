@@ -94,6 +94,7 @@ def test_what_the_image_is_made_of():
     assert {*installed.split()} <= {*pinned}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_what_the_image_runs(tmp_path):
@@ -139,6 +140,7 @@ def test_the_command_that_runs_it():
 UNIT = (FOLDER / "orbit-net.service").read_text("utf-8")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", ["verify --man=no", "security --offline=true --threshold=20 --no-pager"])
 def test_the_unit(check, tmp_path):
     """systemd has nothing against it, and finds little that the node may do and need not."""

@@ -36,6 +36,7 @@ def folder(tmp_path):
     return shutil.copytree(FOLDER, tmp_path / "examples")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [RUN, 'anyio.run(main, backend="trio")'], ids=["asyncio", "trio"])
 @pytest.mark.parametrize("name", list(EXAMPLES))
 def test_an_example(name, run, folder):
@@ -52,6 +53,7 @@ def test_an_example(name, run, folder):
     assert done.stdout == EXAMPLES[name]
 
 
+@pytest.mark.slow
 def test_the_tests_of_an_example(folder):
     """They pass on both event loops, by the command on the page."""
     command = "python -m pytest -q docs/examples/greeter/test_greeter.py"
@@ -65,6 +67,7 @@ def test_every_example_is_on_the_page():
     assert programs == {*EXAMPLES, "greeter/test_greeter.py"}
 
 
+@pytest.mark.slow
 def test_the_generated_code_is_that_of_the_proto(capsys):
     """What is committed beside the proto is what it gives today."""
     greeter = FOLDER / "greeter"

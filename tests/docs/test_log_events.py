@@ -128,6 +128,7 @@ async def actors(caplog):
                 network.down.clear()
 
 
+@pytest.mark.slow
 async def test_the_events(caplog, monkeypatch):
     """Each of the table is logged where, as what and with the fields that it says; and none of them is left out."""
     assert EVENTS

@@ -37,6 +37,7 @@ def table(advice):
     return "\n".join([*lines, "", ""])
 
 
+@pytest.mark.slow
 def test_the_table_is_that_of_the_code(request):
     """``--record`` writes it anew, and keeps what is to be done about each event."""
     text = PAGE.read_text("utf-8")

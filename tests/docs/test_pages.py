@@ -46,6 +46,7 @@ def cases():
                 yield pytest.param(program.replace(RUN, run), printed, id=f"{name}-{loop}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("program", "printed"), list(cases()))
 def test_a_program(program, printed, tmp_path):
     """It ends well and prints what stands below it, with the certificates that the page makes if it wants some."""
@@ -62,6 +63,7 @@ def test_a_program(program, printed, tmp_path):
     assert done.stdout == printed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program", [pytest.param(program, id=name) for name, program, _ in programs() if RUNNER.search(program)]
 )

@@ -112,6 +112,7 @@ def _timeless(text):
     return re.sub(r"in [\d.]+s", "in 0s", text)
 
 
+@pytest.mark.slow
 def test_the_tutorial(tmp_path):
     """Every command works, one after the other, and prints what stands below it."""
     assert {*PAGES} == {page.name for page in FOLDER.glob("*.md")} - {"index.md"}

@@ -75,6 +75,7 @@ async def test_links(caplog):
         assert {method.rpartition("/")[2] for method in sick.passed} == {"OpenStream", "GetConnectionInfo"}
 
 
+@pytest.mark.slow
 async def test_a_raft_transport(caplog):
     """One that raises has the other node look away, and nothing else; the log says so once."""
     sick = Sick()

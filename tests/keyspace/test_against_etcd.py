@@ -12,6 +12,7 @@ from support.keyspace_cluster import keyspace_cluster
 pytestmark = [pytest.mark.anyio, needs_etcd]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 async def test_random_requests_have_the_same_answers(seed):
     """1,000 reads, writes, transactions, compactions and leases; then the history, watched from various revisions."""

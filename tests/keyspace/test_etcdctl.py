@@ -11,7 +11,7 @@ from anyio import to_thread
 from support.etcdctl import BINARY, etcdctl, needs_etcdctl
 from support.keyspace_members import members
 
-pytestmark = [pytest.mark.anyio, needs_etcdctl]
+pytestmark = [pytest.mark.anyio, needs_etcdctl, pytest.mark.slow]
 
 
 async def ask(asked, *arguments):

@@ -21,6 +21,7 @@ from support.settle import turns, until
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_calls_by_way_of_a_follower():
     """A write is done or not; the next one is, and reads see what it was."""
     async with keyspace_cluster("ab") as cluster:

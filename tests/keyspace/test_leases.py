@@ -14,7 +14,7 @@ from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
 from orbit_net.testing import virtual_time
 from support.keyspace_cluster import keyspace_cluster
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 async def come(condition):

@@ -25,7 +25,7 @@ from orbit_net.testing import virtual_time
 from support.keyspace_cluster import keyspace_cluster
 from support.simulation.linear import Operation, is_linearizable
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 CONFIG = RaftConfig(election_timeout=(0.6, 1.2), heartbeat_interval=0.2, tick=0.1, proposal_timeout=2.0)
 KEYS = [b"a", b"b", b"c"]

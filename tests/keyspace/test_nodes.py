@@ -46,6 +46,7 @@ async def refusal(call):
     return raised.value.status, raised.value.message
 
 
+@pytest.mark.slow
 async def test_every_node_reads_and_writes():
     """A follower sends on what only the leader can do; what one has written, all read at once."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
@@ -59,6 +60,7 @@ async def test_every_node_reads_and_writes():
                 assert (await KvStub(cluster[reader].channel).txn(txn)).responses[0].response_range.count == 1
 
 
+@pytest.mark.slow
 async def test_a_serializable_read_asks_nobody():
     """A node that is cut off answers it with what it has, and refuses all else in etcd's words."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
@@ -91,6 +93,7 @@ async def test_what_was_sent_on_is_not_sent_on_again():
         assert cluster["a"].keyspace.revision == 1
 
 
+@pytest.mark.slow
 async def test_an_outcome_that_is_not_known_is_unavailable():
     """A leader without a majority cannot tell what becomes of a write; nor can who has lost the leader's answer."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
@@ -100,6 +103,7 @@ async def test_an_outcome_that_is_not_known_is_unavailable():
         assert told[1] in ("etcdserver: request timed out", "etcdserver: no leader", "etcdserver: leader changed")
 
 
+@pytest.mark.slow
 async def test_requests_wait_for_the_next_leader():
     """While there is none, nothing is lost and nothing is done twice: each write is one revision."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
@@ -121,6 +125,7 @@ async def test_requests_wait_for_the_next_leader():
         await until(lambda: {cluster[name].keyspace.revision for name in "bc"} == {5})
 
 
+@pytest.mark.slow
 async def test_limits():
     """What is too large, too much or too full is refused before it is in the log; deleting goes on."""
     config = KeyspaceConfig(max_size=3_000)

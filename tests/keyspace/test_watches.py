@@ -98,6 +98,7 @@ async def test_filters_and_the_keys_as_they_were():
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {1, 2}
 
 
+@pytest.mark.slow
 async def test_progress_promises_that_nothing_earlier_comes():
     """Whatever is told after it is later than it says; who has asked for it hears it without asking."""
     config = KeyspaceConfig(progress_interval=100.0)
@@ -128,6 +129,7 @@ async def test_progress_promises_that_nothing_earlier_comes():
             assert (2_502, b"x") in keys(await stream.recv_message())
 
 
+@pytest.mark.slow
 async def test_a_watcher_that_does_not_listen_is_told_that_it_is_too_late():
     """It costs no memory; when the history has gone on without it, its watch is closed with the revision to read at."""
     config = KeyspaceConfig(history=100)
@@ -159,6 +161,7 @@ async def test_fragments():
         assert [(len(part.events), part.fragment) for part in parts] == [(2, True), (2, True), (1, False)]
 
 
+@pytest.mark.slow
 async def test_a_watch_of_a_member_that_has_lost_the_leader_ends():
     """If the client has asked for that; else it is silent, and goes on when the member is back."""
     async with keyspace_cluster("abc") as cluster, virtual_time():

@@ -51,6 +51,7 @@ def told():
         yield lambda: texts.extend(str(warning.message) for warning in caught) or caught.clear() or texts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("name", LIVES)
 def test_each_is_named_once(name, loop, told):
@@ -65,6 +66,7 @@ def test_each_is_named_once(name, loop, told):
     assert told() == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 def test_it_ends_at_any_step(loop, told):
     """However far what was begun has come: tasks that have not run yet are waited for by nobody."""
@@ -204,6 +206,7 @@ print("ended")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
 def test_nothing_is_closed(loop):
     """A ResourceWarning names each; there is no other word, and the program ends."""

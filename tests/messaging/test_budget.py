@@ -67,6 +67,7 @@ def test_how_much_room_there_is():
 SIZES = st.lists(st.tuples(st.integers(0, 5), st.booleans(), st.integers(1, 4_000_000), st.booleans()), max_size=60)
 
 
+@pytest.mark.slow
 @given(SIZES)
 def test_what_was_taken_is_given_back(steps):
     """The sums are those of the questions and answers that are there, never more than the limit, and 0 in the end."""
@@ -82,6 +83,7 @@ def test_what_was_taken_is_given_back(steps):
     assert budget.held == 0
 
 
+@pytest.mark.slow
 def test_nobody_is_remembered():
     """Once a peer has neither a stream nor a question."""
     budget = Budget(1_000)
@@ -109,6 +111,7 @@ def memory(value, seen):
     return size + sum(memory(inner, seen) for inner in value) if isinstance(value, list) else size
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 @given(st.lists(VALUES), st.booleans(), st.booleans())
 def test_no_arguments_take_more_than_they_are_charged(arguments, ascii_only, precise):

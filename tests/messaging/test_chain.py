@@ -212,6 +212,7 @@ keys = st.one_of(
 references = st.builds(AddressableReference, st.text(min_size=1, max_size=20), keys)
 
 
+@pytest.mark.slow
 @given(st.lists(references, max_size=100))
 def test_what_goes_to_another_node_is_bounded_and_the_nearest(chain):
     """At most 64 actors and 16,384 characters, from the near end of the chain, each once."""
@@ -230,6 +231,7 @@ def test_what_goes_to_another_node_is_bounded_and_the_nearest(chain):
     assert chain_of(waiting) == ()
 
 
+@pytest.mark.slow
 @given(st.lists(references, max_size=MAX_CALLERS))
 def test_callers_travel(callers):
     """Over the wire and back, as they are; without any the bytes are those of a peer that does not know them."""

@@ -76,6 +76,7 @@ def active(directory):
     return [info.id.key for info in directory.nodes if info.status is NodeStatus.ACTIVE]
 
 
+@pytest.mark.slow
 async def test_a_rolling_restart_loses_no_call():
     """Each node leaves and comes back in its turn, while callers of a client go on; then it knows all of them again."""
     done, over = [0] * 8, anyio.Event()
@@ -103,6 +104,7 @@ async def test_a_rolling_restart_loses_no_call():
     assert sum(map(len, Ledger.log.values())) == sum(done)
 
 
+@pytest.mark.slow
 async def test_a_call_while_all_are_away():
     """It waits for the first that comes back, as long as its caller does; nobody waits for a type that nobody has."""
     async with members() as (nodes, wires):
@@ -125,6 +127,7 @@ async def test_a_call_while_all_are_away():
             assert sums == [1]
 
 
+@pytest.mark.slow
 async def test_a_directory_that_has_served_another_client():
     """What that one has heard of nodes that left is not believed for ever; a node that left itself begins anew."""
     async with members() as (_, wires):
@@ -151,6 +154,7 @@ async def test_a_node_that_tells_nobody_what_it_is():
         assert active(client.directory) == ["n1", "c1"]
 
 
+@pytest.mark.slow
 async def test_a_node_that_stays_away_is_asked_seldom():
     """Once in the longest backoff, as long as it is on the list."""
     settings, seconds = LinkSettings(), 300

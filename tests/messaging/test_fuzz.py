@@ -158,6 +158,7 @@ async def babble(stub, babbler):
                     pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["secured", "open"])
 @pytest.mark.parametrize("who", ["strangers", "members"])
 async def test_whatever_comes(secured, who, caplog):

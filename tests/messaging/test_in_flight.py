@@ -93,6 +93,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS, st.data())
 def test_every_question_is_over_exactly_once(steps, data):
     """Whatever happens in whatever order, a number is in the table until it was handed out, and never again."""

@@ -30,6 +30,7 @@ async def test_an_invocation_that_comes_round_again(delay):
         assert [len(runs) for runs in Ledger.log.values()] == [1] * len(keys)
 
 
+@pytest.mark.slow
 async def test_a_caller_who_gives_up_is_not_waited_for():
     """That he does is said in the stream, after the node has begun to leave."""
     async with virtual_time(), cluster("n1", "n2", "c1") as ((n1, n2, c1), _):

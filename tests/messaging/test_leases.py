@@ -27,6 +27,7 @@ def warnings(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
+@pytest.mark.slow
 async def test_invocations_wait_for_etcd_as_long_as_their_callers(shelf):
     """etcd is away for longer than every lease: whoever asks has the answer once it is back, at whatever moment."""
     waits = [0.0, 4.0, 9.0, 10.0, 14.0, 19.9, 20.0, 20.1, 20.5, 21.0, 22.0, 25.0, 29.0, 30.0, 31.0]
@@ -84,6 +85,7 @@ async def test_a_clock_that_was_set_is_told_once(shelf, caplog):
         assert members.nodes["n1"].directory.lease == lease
 
 
+@pytest.mark.slow
 async def test_every_activation_has_a_larger_fence(shelf):
     """On one node or another, after a drain, a lost lease, or idleness."""
     async with leased(book_on(shelf), {"n1": LEASE, "n2": LEASE, "c1": 600}) as members:
@@ -127,6 +129,7 @@ async def test_a_method_under_way_when_the_lease_is_lost(shelf, cancel):
         assert shelf.lives[ref.reference][1] == ("cut" if cancel else "lost")
 
 
+@pytest.mark.slow
 async def test_the_next_life_of_a_node_takes_over_at_once(shelf, caplog):
     """Nobody waits for the lease of the one before, and that one, when it is back, leaves the living alone."""
     actor = book_on(shelf)
@@ -161,6 +164,7 @@ async def test_the_next_life_of_a_node_takes_over_at_once(shelf, caplog):
     assert lives == sorted(lives)
 
 
+@pytest.mark.slow
 async def test_a_node_that_comes_back_revokes_its_old_lease_first(shelf):
     """etcd has kept it alive: what was placed under it is free at once, and never run."""
     async with leased(book_on(shelf), {"n1": 60, "c1": 600}) as members:
@@ -235,6 +239,7 @@ async def test_an_actor_that_could_not_be_asked_leaves_no_place_behind(shelf):
         assert not [key for key in members.etcd.store.keys if b"/actors/" in key]
 
 
+@pytest.mark.slow
 async def test_a_release_that_comes_late_frees_nothing_else(shelf):
     """Its answer was lost, the actor lives here again, and only then etcd carries it out: the place stays."""
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}) as members:
@@ -274,6 +279,7 @@ class Walker:
         return await Walker.node.ref("Book", path[0]).invoke("walk", path[1:]) if path else "end"
 
 
+@pytest.mark.slow
 async def test_a_chain_that_comes_back_is_refused_at_once():
     """Over nodes with leases, in no time, and also where the actors are activated by the chain."""
     async with leased(Walker, {"n1": LEASE, "n2": LEASE, "n3": LEASE, "c1": LEASE}) as members:
@@ -293,6 +299,7 @@ async def test_outside_of_actors_there_is_no_current_invocation():
         current_invocation()
 
 
+@pytest.mark.slow
 async def test_a_node_that_leaves_frees_its_actors(shelf):
     """Drained, it has let go of every place, and its lease is revoked."""
     async with leased(book_on(shelf), {"n1": LEASE, "n2": LEASE, "c1": 600}) as members:

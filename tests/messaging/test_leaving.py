@@ -9,7 +9,7 @@ from orbit_net.model import AddressableReference, Int64Key, Invocation
 from orbit_net.testing import virtual_time
 from support.settle import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 MANY = 2_000
 FEW = 100  # of which a turn of the event loop has no more

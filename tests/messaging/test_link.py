@@ -23,6 +23,7 @@ INVOCATIONS = int(os.environ.get("TEST_ORBIT_NET_INVOCATIONS", "4000"))
 """How many the test of random cuts makes; ``make invocations`` makes 100,000."""
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_random_cuts_leave_nothing_open_and_run_nothing_twice():
     """50 tasks over one link that is cut again and again: a value, an error or a timeout for each invocation."""

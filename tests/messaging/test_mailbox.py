@@ -2,6 +2,7 @@
 
 from math import inf
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,6 +73,7 @@ def test_those_who_do_not_wait_any_more_make_room():
 STEPS = st.lists(st.one_of(st.floats(0, 10).map(lambda until: ("add", until)), st.sampled_from(["take", "sweep"])))
 
 
+@pytest.mark.slow
 @given(STEPS, st.lists(st.floats(0, 1)))
 def test_everybody_has_a_turn_or_an_answer_exactly_once(steps, waits):
     """Whatever comes in whatever order, and nobody has a turn who does not wait any more."""

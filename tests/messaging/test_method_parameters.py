@@ -47,6 +47,7 @@ def fits(check, *arguments):
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", METHODS)
 @given(st.lists(st.none(), max_size=4) | st.dictionaries(st.sampled_from(["a", "b", "c", "self", "z"]), st.none()))
 def test_what_fits(function, given_arguments):

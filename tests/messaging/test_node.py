@@ -267,6 +267,7 @@ async def test_a_call_that_waits_for_itself_is_refused_at_once():
         assert await node.ref("Pair", "a").invoke("call", []) == "end"
 
 
+@pytest.mark.slow
 async def test_a_drained_node_moves_its_actors_and_loses_nothing():
     """While callers go on, one node leaves: every invocation gets its value, and the actors live elsewhere."""
     async with cluster("n1", "n2", "n3", "c1") as ([first, second, third, caller], _):
@@ -344,6 +345,7 @@ async def test_an_invocation_too_large_for_a_message_is_refused_alone():
         assert caller._links.get(node.node_id).connections == 1
 
 
+@pytest.mark.slow
 async def test_the_size_of_messages_is_one_setting():
     """Arguments and values may be as large as the nodes' settings say."""
     settings = replace(FAST, max_message=9_000_000)

@@ -34,6 +34,7 @@ async def write_through(trouble, leases):
     return shelf.overlaps, writers.lost
 
 
+@pytest.mark.slow
 async def test_etcd_away_for_longer_than_the_lease():
     """Every node loses its lease and comes back, to find the old one alive in etcd."""
 
@@ -47,6 +48,7 @@ async def test_etcd_away_for_longer_than_the_lease():
     assert await write_through(trouble, ALL) == (0, [])
 
 
+@pytest.mark.slow
 async def test_a_node_cut_off_from_etcd_only():
     """The others reach it and it reaches them; its actors go elsewhere all the same."""
 
@@ -59,6 +61,7 @@ async def test_a_node_cut_off_from_etcd_only():
     assert await write_through(trouble, ALL) == (0, [])
 
 
+@pytest.mark.slow
 async def test_a_process_paused_beyond_its_lease():
     """Time jumps while its tasks do not run, and what was to be done first is to be done still."""
 

@@ -45,6 +45,7 @@ class Storm:
             self.answered += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
 @pytest.mark.parametrize("count", [1_500, pytest.param(20_000, marks=pytest.mark.stress)])
 async def test_a_storm_is_over_with_its_callers(near, count):
@@ -63,6 +64,7 @@ async def test_a_storm_is_over_with_its_callers(near, count):
         assert (Slow.turns - before) * PACE < 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
 async def test_who_is_served_is_served_in_time(near):
     """Asked for five times what it can do, it has most of its turns for callers who are still there at the end."""

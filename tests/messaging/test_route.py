@@ -42,6 +42,7 @@ def test_deliveries_are_bounded():
     assert isinstance(step(Unicast(B), attempts=MAX_DELIVERIES), Refuse)
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=40))
 def test_every_route_ends(hops):
     """Followed from node to node, any route is delivered or refused after at most as many steps as it has nodes."""

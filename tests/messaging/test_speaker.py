@@ -71,6 +71,7 @@ def ask(speaker, source=None, client=""):
     return received
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_what_a_peer_may_ask_is_its_own():
     """All streams of a host share it, and what nodes send on for it; a node has its own, wherever it calls from."""

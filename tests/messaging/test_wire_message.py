@@ -85,6 +85,7 @@ def long_way(data):
     return CODEC.decode(data, MessageProto)
 
 
+@pytest.mark.slow
 @given(messages)
 def test_the_same_bytes(message):
     """What is written is what the codec writes, and it is read as it was."""
@@ -93,6 +94,7 @@ def test_the_same_bytes(message):
     assert parts(opened(WireMessage.FromString(data))) == parts(message)
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(messages, messages, st.data())
 def test_whatever_comes(message, other, data):

@@ -108,6 +108,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_conversion_is_inverse(name):
     """Any value comes back from its message, and from the bytes of its message, and can be hashed."""

@@ -157,6 +157,7 @@ def test_every_text_is_an_address_or_refused(target):
         assert parse_target(str(address)) == address
 
 
+@pytest.mark.slow
 @given(st.one_of(st.binary(), st.none(), st.integers(), st.tuples(st.text(), st.integers()), st.lists(st.text())))
 def test_what_is_no_text_is_no_target(target):
     """It is quoted, for channels, servers and pools; a pair is shown how to write it."""

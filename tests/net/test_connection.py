@@ -88,6 +88,7 @@ async def test_close_sends_goaway(link):
     assert made.connection.open_streams == 0
 
 
+@pytest.mark.slow
 async def test_a_peer_that_stays_after_goaway(link):
     """The connection does not wait for ever for the peer to close: a second at most."""
     made = link(client=True)
@@ -98,6 +99,7 @@ async def test_a_peer_that_stays_after_goaway(link):
         await made.connection.wait_closed()
 
 
+@pytest.mark.slow
 async def test_a_peer_that_says_goaway_and_stays(link):
     """A client without calls ends the connection by itself; with one it waits for that."""
     for calls in (0, 1):
@@ -209,6 +211,7 @@ async def test_cancelling_run():
     await theirs.aclose()
 
 
+@pytest.mark.slow
 async def test_drain_of_a_server(link):
     """Two GOAWAYs around a round trip; the open call ends, then the connection closes by itself."""
     streams = []
@@ -250,6 +253,7 @@ async def test_a_flood_that_is_not_read_stops_the_reader(link, monkeypatch):
     assert "read nothing for" in str(made.connection.error)
 
 
+@pytest.mark.slow
 async def test_a_flood_that_is_read_goes_on(link):
     """A peer that reads the answers is served, however small the backlog: every ping is answered."""
     made = link(client=False, limits=FloodLimits(control=1_000_000, control_backlog=1_000))

@@ -22,6 +22,7 @@ class Watching(Echo):
         await anyio.sleep_forever()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["leave", "cancel"])
 async def test_the_first_reply_and_away(how):
     """The long call beside hundreds of them gets every reply."""

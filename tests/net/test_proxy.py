@@ -156,6 +156,7 @@ def test_no_proxy(exceptions, host, expected):
 NAMES = st.from_regex(r"[a-z][a-z0-9-]{0,5}(\.[a-z][a-z0-9-]{0,5}){0,3}", fullmatch=True)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=30), NAMES, st.integers(0, 65_535))
 def test_any_exceptions(exceptions, host, port):
     """Whatever the variable holds, the answer is yes or no, and more entries never make fewer exceptions."""
@@ -167,6 +168,7 @@ def test_any_exceptions(exceptions, host, port):
         assert bypasses(f"other.example,{exceptions}", address)
 
 
+@pytest.mark.slow
 @given(NAMES, NAMES)
 def test_domains_by_their_labels(domain, host):
     """A domain matches itself and what ends in a dot and it, as the labels say."""
@@ -176,6 +178,7 @@ def test_domains_by_their_labels(domain, host):
     assert bypasses(f".{domain}", TcpAddress(host, 1)) == below
 
 
+@pytest.mark.slow
 @given(st.ip_addresses(v=4), st.integers(0, 32), st.ip_addresses(v=4))
 def test_networks(base, length, ip):
     """A network matches the addresses in it."""
@@ -223,6 +226,7 @@ def test_a_wrong_url(url, text):
     assert raised.value.__suppress_context__ or raised.value.__context__ is None
 
 
+@pytest.mark.slow
 @given(st.text(max_size=20), st.from_regex(r"[a-zA-Z0-9]{8,12}", fullmatch=True), st.text(max_size=20))
 def test_no_secret_survives(before, secret, after):
     """What stands before the last @ is not shown."""

@@ -265,6 +265,7 @@ async def test_calls_run_over_it():
                 assert await stub.unary(bytes(size)) == bytes(size)
 
 
+@pytest.mark.slow
 async def test_a_small_call_passes_a_large_message():
     """One of 64 MiB is on its way on the same connection, and calls beside it wait for a frame at a time."""
     settings, channel_settings = ServerSettings(max_receive_message=2**27), ChannelSettings(max_receive_message=2**27)

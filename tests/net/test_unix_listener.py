@@ -83,6 +83,7 @@ async def test_the_socket_of_another_program_is_not_stolen(tmp_path):
             each.close()
 
 
+@pytest.mark.slow
 async def test_a_dead_socket_is_replaced(tmp_path):
     """The file that a killed server left is no obstacle."""
     path = tmp_path / "s"
@@ -170,6 +171,7 @@ async def start(path, won, lost):
         won.append(listener)
 
 
+@pytest.mark.slow
 async def test_of_many_that_start_at_once_one_gets_the_path(tmp_path):
     """Each finds the dead socket, and exactly one replaces it."""
     path = tmp_path / "s"

@@ -19,7 +19,7 @@ from support.certificates import HOSTS
 from support.etcd_server import free_ports
 from support.patience import HANG
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 def sections(name, peers, site, tmp_path):

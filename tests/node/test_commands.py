@@ -223,6 +223,7 @@ def notices(tmp_path, monkeypatch):
         yield lambda: line.recv(4_096).decode().split("\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -331,6 +332,7 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as line:
 """
 
 
+@pytest.mark.slow
 def test_reload(tmp_path):
     """A file that changes starts the command anew; one that ends well ends it all."""
     program = tmp_path / "program.py"

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.once
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "environment", "expected", "logged"),
     [

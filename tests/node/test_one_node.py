@@ -194,6 +194,7 @@ async def test_a_step_that_takes_too_long(caplog):
     assert "default:a leaves: actors took longer than 0.02 s; it goes on without" in caplog.messages
 
 
+@pytest.mark.slow
 async def test_an_operator_has_it_leave():
     """The answer comes before the end, and ``run`` returns as after a signal."""
     node = OrbitNode(config())
@@ -340,6 +341,7 @@ async def test_raft_that_has_failed(monkeypatch):
                 await node.run(signals=())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secret", [None, "a secret of a cluster"])
 async def test_a_directory_of_its_own(secret):
     """With a Raft directory the node asks itself, as itself; what is registered later is known there."""

@@ -133,6 +133,7 @@ async def leader(channel):
         await anyio.sleep(0.05)  # in another process: asking is the only way to know
 
 
+@pytest.mark.slow
 async def test_three_processes(tmp_path):
     """No money is lost by a kill, and no call by a rolling restart."""
     purses = ["ann", "ben", "cat", "dan", "eve"]

@@ -232,6 +232,7 @@ async def test_no_server_and_no_channel():
     assert [event.status for event in witness.of(CallEnded, side="client")] == [Status.UNAVAILABLE] * 2
 
 
+@pytest.mark.slow
 async def test_a_call_that_nobody_closes():
     """Its end is told when it is collected, with that of its attempt."""
     with Witness() as witness:

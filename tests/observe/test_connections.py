@@ -79,6 +79,7 @@ async def test_lost_and_refused():
     assert "a:1" in refused[0].reason
 
 
+@pytest.mark.slow
 async def test_a_server_that_turns_clients_away(site):
     """One over the limit, and one whose TLS handshake fails, are refused; neither has been opened."""
     settings = ServerSettings(connections=ConnectionLimits(total=1))
@@ -130,6 +131,7 @@ async def test_retries_that_are_scheduled():
     assert event.delay == delays.asked[0]
 
 
+@pytest.mark.slow
 async def test_pools():
     """A pool tells what it opens, uses again and closes, and each state of a circuit breaker."""
     times = [0.0]

@@ -10,7 +10,7 @@ from orbit_net.observe import CallEnded, observe
 from orbit_net.telemetry import Metrics
 from support.memory import in_memory
 
-pytestmark = [pytest.mark.anyio, pytest.mark.cpython]
+pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow]
 
 ROUNDS = 40
 MODULES = {"call_report.py", "meter.py", "added_fields.py"}

@@ -132,6 +132,7 @@ async def test_one_that_goes_when_it_is_told():
     assert repr(observed) == "<Topics observed: none>"
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 async def test_nothing_stays_behind():
     """Neither the observer nor a call that it was told of."""

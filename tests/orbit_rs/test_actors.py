@@ -73,6 +73,7 @@ async def asking(*peers):
         yield node
 
 
+@pytest.mark.slow
 async def test_an_actor_of_the_new_version_is_invoked():
     """It drops the question who it is, and answers invocations all the same; ids pair them."""
     async with OrbitRsNode() as peer, asking(peer) as node:
@@ -87,12 +88,14 @@ async def test_an_actor_of_the_new_version_is_invoked():
         assert values == {number: number + 1 for number in range(50)}
 
 
+@pytest.mark.slow
 async def test_named_arguments_go_by_position():
     """What a proxy sends is a sequence, in the order of the method, where the node cannot take a map."""
     async with OrbitRsNode(methods={"add": lambda amount, tag: [amount, tag]}) as peer, asking(peer) as node:
         assert await node.proxy(Ledger, "one").add(tag="late", amount=5) == [5, "late"]
 
 
+@pytest.mark.slow
 async def test_what_it_refuses_is_the_callers():
     """Its words and its platform are raised."""
     async with OrbitRsNode() as peer, asking(peer) as node:

@@ -57,6 +57,7 @@ def test_messages_of_transactions():
     assert proto.commit is not None
 
 
+@pytest.mark.slow
 @given(NUMBERS, NODES, NUMBERS, NUMBERS)
 def test_a_vote_request(term, candidate, index, last_term):
     """What Orbit-RS's form sends is what ours sends, whether the candidate is an id or its text."""
@@ -68,6 +69,7 @@ def test_a_vote_request(term, candidate, index, last_term):
     assert vote_from_proto(vote_to_proto(ours), "n9").candidate_id in (str(candidate), f"default:{candidate}")
 
 
+@pytest.mark.slow
 @given(NUMBERS, NODES, st.integers(0, 99), NUMBERS, st.lists(st.binary(max_size=9), max_size=3), NUMBERS)
 def test_an_append(term, leader, index, prev_term, commands, commit):
     """Likewise, with entries in any iterable."""

@@ -74,6 +74,7 @@ async def test_a_node_of_theirs_stays_a_learner(version):
         assert leader.consensus.status().membership.learners == {"default:x"}
 
 
+@pytest.mark.slow
 @VERSIONS
 async def test_a_candidate_of_theirs_gets_no_vote(version):
     """It stands again and again, and never leads."""

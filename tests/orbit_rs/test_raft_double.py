@@ -138,6 +138,7 @@ MESSAGES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(MESSAGES, max_size=40))
 def test_its_term_never_falls_and_every_request_has_one_answer(events):
     """Whatever comes in whatever order; and it never sends an entry."""

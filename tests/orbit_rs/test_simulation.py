@@ -27,11 +27,13 @@ def committed(seed, doubles, nodes=3, *, trusted=()):
         return cluster.ledger.highest
 
 
+@pytest.mark.slow
 def test_two_of_ours_and_one_of_theirs_lose_nothing():
     """Every property holds after every turn, whatever crashes, stands still and is cut off; and they make progress."""
     assert sum(committed(seed, "c") for seed in range(1, 5)) > 100
 
 
+@pytest.mark.slow
 def test_what_would_be_lost_is_found():
     """The same clusters lose what is acknowledged as soon as the word of their node is taken for a promise."""
     with pytest.raises(Broken, match="is only durable on"):
@@ -39,11 +41,13 @@ def test_what_would_be_lost_is_found():
             committed(seed, "c", trusted="c")
 
 
+@pytest.mark.slow
 def test_three_of_ours_and_two_of_theirs_lose_nothing():
     """All three of ours are needed, and are enough."""
     assert sum(committed(seed, "de", nodes=5) for seed in (1, 2)) > 20
 
 
+@pytest.mark.slow
 def test_one_of_ours_and_two_of_theirs_commit_nothing():
     """A majority keeps no log, so nothing is acknowledged to anybody."""
     assert [committed(seed, "bc") for seed in (1, 2)] == [0, 0]

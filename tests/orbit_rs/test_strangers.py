@@ -92,6 +92,7 @@ async def test_the_old_version_is_not_waited_for():
         assert asked(peer) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("version", ["old", "new"])
 async def test_a_node_that_must_say_who_it_is_and_does_not_gets_nothing(version):
@@ -164,6 +165,7 @@ async def test_a_peer_that_has_said_who_it_is_gets_error_protos():
         assert kinds == [(True, False), (False, True), (False, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_large_invocations_are_held_back():
     """A client that does not say who it is takes a refusal for the end: what has no room yet is not read."""
@@ -176,6 +178,7 @@ async def test_large_invocations_are_held_back():
 VALUES = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5)
 
 
+@pytest.mark.slow
 @given(st.lists(VALUES))
 def test_wrapped_arguments_come_out_as_they_went_in(values):
     """Of whatever values."""

@@ -103,6 +103,7 @@ async def test_its_question_is_answered():
         assert said.state_type == TransactionStateProtoStateType.PREPARED
 
 
+@pytest.mark.slow
 async def test_prepare_is_answered_whether_or_not_the_vote_arrives():
     """A participant that cannot reach the coordinator has taken the message all the same."""
     async with OrbitRsNode(participants={}) as there, bank("a", AWAY) as a:
@@ -129,6 +130,7 @@ async def test_an_operator_ends_what_its_coordinator_leaves_open(commit, balance
             assert (a.participants.in_doubt, a.state(account("a"))["balance"]) == (0, balance)
 
 
+@pytest.mark.slow
 async def test_an_operator_ends_what_a_coordinator_that_is_gone_has_left():
     """Nobody is there to be asked."""
     async with OrbitRsNode(participants={}) as there, bank("a", AWAY) as a:

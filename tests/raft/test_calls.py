@@ -142,6 +142,7 @@ async def test_a_node_that_was_away():
             assert (await transport.send_vote_request(NODES[0], VOTE)).granted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [None, TransportConfig(), TransportConfig(max_message_size=6 * MIB)])
 async def test_one_configuration_has_one_limit(config):
     """A Raft server takes what a transport of the same config sends, to the byte, with the default as with another."""
@@ -166,6 +167,7 @@ async def test_one_configuration_has_one_limit(config):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_server_with_tls(site):
     """It lets in whom its config does, and its interceptors see who that is; the address is one for TLS."""
     callers = []

@@ -105,6 +105,7 @@ async def test_many_proposals_share_the_disk(tmp_path):
         assert len(leader.store.values) == 200
 
 
+@pytest.mark.slow
 async def test_the_log_is_compacted_and_a_new_node_gets_a_snapshot():
     """After snapshot_threshold entries; a node that comes later is sent the snapshot, in pieces."""
     config = replace(CONFIG, snapshot_threshold=20)
@@ -139,6 +140,7 @@ async def test_a_member_that_nobody_could_reach(node_id, address, text):
         assert len(leader.consensus.status().membership.members) == 1
 
 
+@pytest.mark.slow
 async def test_members_come_and_go():
     """NodeJoin and NodeLeave change the members; a leader that removes itself is followed by another."""
     async with running("abc") as cluster:

@@ -113,6 +113,7 @@ def test_who_answers_after_the_election_makes_the_next_no_later():
     assert campaign(node)[1] < 20
 
 
+@pytest.mark.slow
 def test_timeouts_grow_with_the_answers_and_not_for_ever():
     """A candidate waits longer where answers are slow; after one that took an hour it stands again all the same."""
     for late, least, most in ((30, 60, 120), (360_000, 200, 400)):

@@ -430,6 +430,7 @@ async def test_a_defect_ends_the_node_and_not_its_program(where, blocking, monke
         assert isinstance(caught.value.__cause__, ZeroDivisionError)
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_busy_need_not_hear_of_lost_messages():
     """As many intentions wait as there may: a connection that ends then ends nothing else."""
     async with alone(nodes="abc") as consensus:

@@ -54,6 +54,7 @@ async def every():
         yield cluster, run
 
 
+@pytest.mark.slow
 async def test_propose(every):
     """A proposal is applied once on every node, or on none."""
     cluster, run = every
@@ -67,6 +68,7 @@ async def test_propose(every):
     assert cluster["a"].store.values[f"cut-{cuts}"] == 1, "the last one was not cut"
 
 
+@pytest.mark.slow
 async def test_read_index(every):
     """A read that nobody waits for any more is forgotten when it is confirmed."""
     _, run = every
@@ -77,6 +79,7 @@ async def test_read_index(every):
     await run(scenario)
 
 
+@pytest.mark.slow
 async def test_transfer_leadership(every):
     """Leadership has moved or not; there is one leader either way."""
     cluster, run = every
@@ -89,6 +92,7 @@ async def test_transfer_leadership(every):
     await run(scenario)
 
 
+@pytest.mark.slow
 async def test_add_and_remove_a_node(every):
     """A change of the members is made or not; it can be made to the end, and taken back."""
     _, run = every

@@ -19,7 +19,7 @@ from orbit_net.raft import (
 from support.raftmembers import CONFIG, Member, stand
 from support.settle import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 NAMES = "abc"
 

@@ -232,6 +232,7 @@ answers = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(answers, st.frozensets(st.sampled_from(NAMES[1:])))
 def test_only_promises_of_a_majority_commit(given_answers, trusted):
     """The commit index is what three of five keep, whoever else says what, in any order."""
@@ -251,6 +252,7 @@ def test_only_promises_of_a_majority_commit(given_answers, trusted):
     assert a.core.promises.logless == {name for name, counts in last.items() if not counts}
 
 
+@pytest.mark.slow
 @given(st.frozensets(st.sampled_from(NAMES), min_size=1), st.frozensets(st.sampled_from(NAMES)))
 def test_a_majority_is_possible_while_enough_voters_keep_a_log(voters, logless):
     """More than half of the voters."""

@@ -35,6 +35,7 @@ def quorums(membership):
     ]
 
 
+@pytest.mark.slow
 @given(members, st.dictionaries(names, st.integers(0, 9)))
 @settings(max_examples=60)
 def test_agreed_is_the_best_that_some_quorum_has_reached(membership, values):
@@ -42,6 +43,7 @@ def test_agreed_is_the_best_that_some_quorum_has_reached(membership, values):
     assert agreed(membership, values) == max(min(values.get(n, 0) for n in q) for q in quorums(membership))
 
 
+@pytest.mark.slow
 @given(members, st.dictionaries(names, st.booleans()))
 @settings(max_examples=60)
 def test_a_vote_is_won_by_a_quorum_and_lost_when_none_can_come(membership, votes):
@@ -64,6 +66,7 @@ def test_nobody_agrees_without_voters():
     assert verdict(Membership(), {"a": True}) is not Verdict.WON
 
 
+@pytest.mark.slow
 @given(st.sets(names, min_size=1), st.sets(names, min_size=1), st.sets(names))
 @settings(max_examples=60)
 def test_quorums_of_each_step_overlap(before, after, learners):
@@ -131,6 +134,7 @@ class Model:
             self.next, self.sent = max(self.match + 1, min(rejected, hint + 1)), []
 
 
+@pytest.mark.slow
 @given(st.integers(1, 9), st.integers(1, 3), st.data())
 @settings(max_examples=80)
 def test_progress_does_what_the_model_does(next_index, window, data):

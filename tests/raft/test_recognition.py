@@ -54,6 +54,7 @@ async def status(call):
 # --- by the number of the cluster ----------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_leader_that_a_node_has_never_heard_of():
     """Whoever has the log may lead; whoever only has the name of a member may not."""
     async with running("abc") as cluster:
@@ -92,6 +93,7 @@ async def test_one_call_speaks_for_one_node():
             assert caught.value.status is Status.INVALID_ARGUMENT
 
 
+@pytest.mark.slow
 async def test_answers_of_another_node_are_none():
     """Two nodes have changed their places: nobody takes the one's word for the other's."""
     async with running("abc") as cluster:
@@ -221,6 +223,7 @@ async def test_a_secret_is_given_once():
             await stranger.transport.send_vote_request(NodeId("a"), VoteRequest(9, "default:e", "", 0, 0))
 
 
+@pytest.mark.slow
 async def test_a_certificate_is_that_of_one_node(tmp_path):
     """The authority has signed a web shop's too: that is no node, whatever it says, and has the log or not."""
     authority = Authority()

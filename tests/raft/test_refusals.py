@@ -285,6 +285,7 @@ class Liar:
         return TimeoutNow(number(), *route, successor=self.random.choice(["", *"abcde"]))
 
 
+@pytest.mark.slow
 def test_whatever_a_member_says_the_core_stands():
     """It may be led astray by those who have its log; no message raises, and no term comes near the end."""
     for seed in range(300):

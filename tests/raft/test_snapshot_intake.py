@@ -64,6 +64,7 @@ async def refusal(call):
     return caught.value.status
 
 
+@pytest.mark.slow
 async def test_a_snapshot_is_on_the_disk_while_it_comes(tmp_path):
     """Beside the log, where there is room for it; another one waits, and is told so."""
     async with node(tmp_path) as (member, stub, options):
@@ -93,6 +94,7 @@ async def test_a_snapshot_is_on_the_disk_while_it_comes(tmp_path):
         await until(lambda: not files(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancelled", "too large", "silent", "no room"])
 async def test_one_that_is_given_up_leaves_nothing(tmp_path, monkeypatch, end):
     """Whoever gives it up: the next one is taken in."""

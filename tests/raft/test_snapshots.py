@@ -65,6 +65,7 @@ def put(key, value):
 KEYS = st.integers(0, 20)
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.tuples(KEYS, st.integers()), KEYS, st.none())))
 def test_what_is_frozen_stays_as_it_was(steps):
     """Whatever is written afterwards; the dictionary itself is like any other."""
@@ -91,6 +92,7 @@ def test_to_freeze_costs_the_same_for_many_keys():
     assert max(map(len, parts)) < 100
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(), st.text(max_size=40), max_size=30), st.integers(1, 50))
 def test_a_store_comes_back_from_pieces_of_any_size(values, size):
     """A transport cuts them as it likes."""
@@ -154,6 +156,7 @@ class Slow(KeyValueStore):
             yield begun[place : place + 8]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "durable"])
 async def test_commands_are_applied_while_a_snapshot_is_taken(kind, tmp_path):
     """It has the state of the moment when it began, and the log has what came after."""
@@ -220,6 +223,7 @@ class Counting(MemoryStorage):
         self.written += sum(map(len, self.snapshot.data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [10, 20_000])
 async def test_an_entry_costs_the_same_whatever_the_size_of_the_state(keys):
     """Snapshots are as rare as they are large: no more of them is written than of the log."""
@@ -286,6 +290,7 @@ def test_a_snapshot_that_was_replaced_cannot_be_read(tmp_path):
 # --- installing one ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_large_state_reaches_a_new_node(tmp_path):
     """From the disk of one to the disk of the other, in many pieces, while entries go on."""
     config = replace(CONFIG, snapshot_threshold=50)

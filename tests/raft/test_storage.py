@@ -214,6 +214,7 @@ def test_repr(tmp_path):
     assert repr(MemoryStorage()) == "<MemoryStorage term 0, 0 entries>"
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.builds(

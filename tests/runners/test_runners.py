@@ -14,6 +14,7 @@ pytestmark = pytest.mark.once
 PROGRAMS = ("lives_in_fixtures.py", "fixtures_of_the_plugin.py")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RUNNERS)
 def test_a_runner(name, tmp_path):
     """All lives in its fixtures, and all fixtures of ours in its tests."""

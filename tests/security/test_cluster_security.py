@@ -101,6 +101,7 @@ async def test_the_gate(security, node, reason):
     assert gate.refused == (reason is not None)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_refusals_are_logged_once_a_minute_and_host(caplog):
     """All are counted, and the log is no way to fill a disk."""

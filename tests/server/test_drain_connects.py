@@ -45,6 +45,7 @@ async def told(client):
             return [type(frame) for frame in peer.seen]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["drain", "close"])
 @pytest.mark.parametrize("family", ["tcp", "unix"])
 async def test_who_has_connected_is_accepted(family, way, tmp_path):

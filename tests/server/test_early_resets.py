@@ -23,6 +23,7 @@ REJECTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ended", [False, True])
 @pytest.mark.parametrize("why", REJECTED)
 async def test_a_rejected_request_that_is_reset_in_the_same_read(why, ended, caplog):

@@ -42,6 +42,7 @@ async def test_listen():
     await at_every_checkpoint(one, least=0)
 
 
+@pytest.mark.slow
 async def test_serve(tmp_path):
     """A cancelled serve leaves a server that can be used and closed."""
 
@@ -64,6 +65,7 @@ async def test_serve_that_is_started():
         await check(target)
 
 
+@pytest.mark.slow
 async def test_wait_closed():
     """A cancelled wait_closed can be repeated."""
 
@@ -78,6 +80,7 @@ async def test_wait_closed():
     await for_a_while(one)
 
 
+@pytest.mark.slow
 async def test_serve_stream():
     """A cancelled serve_stream closes its byte stream: its client is told, the others go on."""
 
@@ -105,6 +108,7 @@ async def test_serve_stream():
     await for_a_while(one)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy", [False, True])
 async def test_drain(busy):
     """A cancelled drain leaves the server draining: open calls may end, new connections are refused, close ends it."""

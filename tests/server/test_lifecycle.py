@@ -268,6 +268,7 @@ anyio.run(main, backend=sys.argv[1])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_process_that_is_told_to_stop(number, anyio_backend):
     """A process with stop_on_signals ends by itself, with exit code 0, on SIGTERM and on SIGINT."""

@@ -48,6 +48,7 @@ class Verbose(Echo):
         await self.unary(request)
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(exclude_categories=["Cs"])), st.integers(-3, 80))
 def test_a_message_is_cut_between_characters(text, size):
     """What is left is a beginning of the text that fits, and another character would not have."""

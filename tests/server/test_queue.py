@@ -49,6 +49,7 @@ async def ask(peer, path, body, count):
         )
 
 
+@pytest.mark.slow
 async def test_a_hundred_large_replies_that_nobody_reads():
     """Their handlers wait with their replies; small replies pass them by, and any reply that its client asks for."""
     service = Generous()
@@ -127,6 +128,7 @@ async def test_a_peer_that_reads_nothing_at_all():
         await until(lambda: server._workers.busy == 0)
 
 
+@pytest.mark.slow
 async def test_our_own_client_gets_everything():
     """Sixty-four large replies at once to a client that reads."""
     async with in_memory(Generous()) as (server, channel, stub):

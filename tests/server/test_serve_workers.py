@@ -93,6 +93,7 @@ def ended(process):
     return process.returncode, output.strip(), errors
 
 
+@pytest.mark.slow
 def test_one_that_is_killed_is_replaced(anyio_backend):
     """All serve at the same port; when one is gone the others go on, no call fails, and another one takes its place."""
     with program(anyio_backend) as (process, target):
@@ -111,6 +112,7 @@ def test_one_that_is_killed_is_replaced(anyio_backend):
         assert "was ended by SIGKILL; another one begins" in log
 
 
+@pytest.mark.slow
 def test_calls_under_way_are_finished(anyio_backend):
     """SIGTERM drains all processes: a call that has begun gets its answer, and nobody new is served."""
     with program(anyio_backend) as (process, target):
@@ -168,6 +170,7 @@ def _until_drains(process):
     return next((True for line in process.stderr if "drain for at most 30 s" in line), False)
 
 
+@pytest.mark.slow
 def test_renewal_loses_no_call(anyio_backend):
     """After SIGHUP each process is another one, and clients that go on calling all the while notice nothing."""
     with program(anyio_backend) as (process, target):

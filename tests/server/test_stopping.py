@@ -82,6 +82,7 @@ def ended(process):
     return process.returncode, output.split(), errors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
 def test_a_plain_serve_ends_in_order(program, number, start):
@@ -123,6 +124,7 @@ async def call(target, seconds):
             return error
 
 
+@pytest.mark.slow
 def test_calls_under_way_are_finished(program, anyio_backend):
     """The signal drains; a call that has begun gets its answer."""
     process, target = program()
@@ -130,6 +132,7 @@ def test_calls_under_way_are_finished(program, anyio_backend):
     assert ended(process) == (0, ["restored", "end"], "")
 
 
+@pytest.mark.slow
 def test_a_second_signal_ends_at_once(program, anyio_backend):
     """Nobody has to wait for the calls; they are told."""
     process, target = program()
@@ -155,6 +158,7 @@ def test_a_second_signal_ends_at_once(program, anyio_backend):
     assert process.wait(15) in (0, -signal.SIGTERM)  # a third one is the program's own
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body", ["tasks.start_soon(server.serve, '127.0.0.1:0')", "await server.serve('127.0.0.1:0', signals=())"]
 )
@@ -168,6 +172,7 @@ def test_elsewhere_keyboard_interrupt_reaches_the_program(program, body):
     assert "KeyboardInterrupt" in errors
 
 
+@pytest.mark.slow
 def test_a_child_task_obeys_when_it_is_asked_to(program):
     """Signals that are named are watched in any task."""
     process, _ = program(
@@ -198,6 +203,7 @@ async def test_a_signal_that_comes_just_before_the_loop_waits():
     assert alarm() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["server", "second"])
 def test_two_servers_of_one_program(program, first):
     """Each is told, whichever has begun to watch before: several tasks may watch one signal."""
@@ -214,6 +220,7 @@ def test_two_servers_of_one_program(program, first):
     assert ended(process) == (0, ["restored", "end"], "")
 
 
+@pytest.mark.slow
 def test_a_handler_of_the_program_stays(program):
     """A program that has a handler of its own keeps it, and serve goes on until it is closed."""
     process, _ = program(
@@ -225,6 +232,7 @@ def test_a_handler_of_the_program_stays(program):
     assert process.poll() is None
 
 
+@pytest.mark.slow
 def test_stop_on_signals_is_enough(program):
     """Beside it, serve leaves the signals alone."""
     process, _ = program(

@@ -87,6 +87,7 @@ def test_a_number_is_a_status_if_it_names_one(value):
     assert status_of(value) is expected
 
 
+@pytest.mark.slow
 @given(
     st.one_of(st.text(), st.binary(), st.floats(), st.booleans(), st.none(), st.tuples(st.integers()), st.decimals())
 )

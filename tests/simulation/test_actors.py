@@ -21,6 +21,7 @@ QUICK = [
 """Bugs that a few seconds of bad luck show."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_what_is_promised_holds_in_bad_conditions(seed):
     """One activation at a time, nothing acknowledged is lost, nothing runs twice; and all is well again afterwards."""
@@ -29,6 +30,7 @@ def test_what_is_promised_holds_in_bad_conditions(seed):
     assert cluster.ledger.activations > 10
 
 
+@pytest.mark.slow
 def test_a_cluster_of_actors_repeats_to_the_turn():
     """The same seed has the same leases, faults and answers, in another process too."""
     assert_repeated(
@@ -38,6 +40,7 @@ def test_a_cluster_of_actors_repeats_to_the_turn():
     )
 
 
+@pytest.mark.slow
 def test_its_own_seed_is_all_the_chance_there_is(monkeypatch):
     """That of the suite changes nothing: ``make sim-actors``, which repeats a failure, knows none."""
     first = simulate(9, 8).world
@@ -46,6 +49,7 @@ def test_its_own_seed_is_all_the_chance_there_is(monkeypatch):
     assert (first.turns, first.story(400)) == (second.turns, second.story(400))
 
 
+@pytest.mark.slow
 def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
     """And with what happened before."""
     BUGS["an actor is run by what is remembered"].plant(monkeypatch)
@@ -56,6 +60,7 @@ def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
     assert re.search(r"begins under 0 .*\nreplay: make sim-actors SEED=\d RUNS=1$", end)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_a_bug_is_seen_at_its_seed(monkeypatch, name):
     """Within seconds of the simulation's time."""

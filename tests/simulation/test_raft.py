@@ -14,6 +14,7 @@ pytestmark = pytest.mark.once
 SEEDS = int(os.environ.get("ORBIT_NET_RAFT_SEEDS", "4"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS))
 def test_everything_holds(seed):
     """Leaders, commits and answers come, and nothing that was promised breaks."""
@@ -22,6 +23,7 @@ def test_everything_holds(seed):
     assert cluster.clients.answered > 20
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_to_the_turn():
     """The same seed has the same elections, crashes and answers, in another process too: failures can be repeated."""
     assert_repeated(

@@ -8,7 +8,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.variant import Variant
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 NEVER = 1e9
 

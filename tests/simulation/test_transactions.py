@@ -30,6 +30,7 @@ QUICK = [
 NEVER = 1e9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_what_is_promised_holds_in_bad_conditions(seed):
     """Money is conserved, all agree, reads are of one moment; and when the faults are over nothing is left."""
@@ -38,6 +39,7 @@ def test_what_is_promised_holds_in_bad_conditions(seed):
     assert bank.clients.aborted > 5
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_in_another_process():
     """To the turn: failures can be repeated."""
     assert_repeated(
@@ -73,6 +75,7 @@ def test_who_stood_still_knows_how_it_ended():
     assert ends == [TransactionAborted, TransactionAborted]
 
 
+@pytest.mark.slow
 def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
     """And with what happened before."""
     BUGS["a decision is told only once"].plant(monkeypatch)

@@ -179,6 +179,7 @@ def _chatter(seed):
     return steps
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_to_the_step():
     """Two runs are the same in every turn of every loop, also where many tasks are cancelled at once."""
     first = _chatter(3)

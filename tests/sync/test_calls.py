@@ -266,6 +266,7 @@ def test_one_message_in_the_place_of_a_stream(echo):
             call(7)
 
 
+@pytest.mark.slow
 def test_many_threads(echo):
     """Share the channel, which they also open together."""
     with sync.Channel(echo.channel.target, codec=RawCodec()) as channel, ThreadPoolExecutor(16) as threads:

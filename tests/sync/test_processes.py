@@ -9,7 +9,7 @@ import pytest
 
 from support.patience import HANG
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 FORKS = "ignore:This process"
 """Python 3.12 and newer warn of each fork of a process that has threads."""

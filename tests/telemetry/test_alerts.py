@@ -9,7 +9,7 @@ import pytest
 from support.prometheus_server import PROMTOOL, needs_promtool
 from support.promql import read_rules
 
-pytestmark = [pytest.mark.once, needs_promtool]
+pytestmark = [pytest.mark.once, needs_promtool, pytest.mark.slow]
 
 ALERTS = Path(__file__).parents[2] / "docs" / "observability" / "alerts.yml"
 NAMES = [

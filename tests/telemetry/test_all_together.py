@@ -82,6 +82,7 @@ async def _cut(channel, random):
             connection.close("cut by the test")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_nothing_is_left_and_the_sums_agree(seed, caplog):
     """Over retries, hedges, deadlines, cancellations and cuts: no observer fails, and all that began has ended."""

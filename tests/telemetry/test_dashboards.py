@@ -115,6 +115,7 @@ def test_a_rule(rule):
         assert used <= labels.union(*(RECORDED.get(metric, ()) for metric in asked_for(rule["expr"])[0]))
 
 
+@pytest.mark.slow
 @needs_promtool
 def test_prometheus_takes_the_rules():
     """Its own tool has nothing against them."""

@@ -8,6 +8,7 @@ import pytest
 from support.patience import HANG
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "needs", "extra"),
     [("opentelemetry", "opentelemetry.context", "otel"), ("prometheus", "prometheus_client", "prometheus")],

@@ -14,7 +14,7 @@ from support.etcd_server import needs_etcd
 from support.patience import HANG
 from support.traced import recorded
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_etcd, pytest.mark.slow]
 
 
 async def transfer(nodes, leader, source, target):

@@ -11,6 +11,7 @@ from support.prometheus_server import eventually, needs_prometheus, prometheus
 pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_prometheus]
 
 
+@pytest.mark.slow
 async def test_it_is_scraped(tmp_path):
     """The target is up, says nothing that is refused, and queries find the calls."""
     async with metrics_server("127.0.0.1:0") as page, running() as (_, _, stub):

@@ -60,6 +60,7 @@ def program(anyio_backend, tmp_path):
         process.communicate(timeout=HANG)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.anyio
 async def test_workers(program):

@@ -138,6 +138,7 @@ async def test_calls_end_with_the_block():
         await call.__aexit__(None, None, None)
 
 
+@pytest.mark.slow
 async def test_a_line_that_stands_still_does_not_hold_up_the_end():
     """Leaving takes seconds at most when nothing passes any more."""
     gate = anyio.Event()

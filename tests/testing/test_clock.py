@@ -74,6 +74,7 @@ async def test_seconds_pass_without_rounding():
             assert anyio.current_time() - began == 5.25
 
 
+@pytest.mark.slow
 async def test_deadlines_of_calls(no_real_time):
     """A call that takes an hour is answered, unless it has half an hour only."""
     async with virtual_time(), ChannelFor([Sleepy()], RawCodec()) as channel:

@@ -101,6 +101,7 @@ def test_a_timeout_is_rounded_up_but_not_by_the_error_of_a_float(seconds, millis
     assert TransactionMessageConverter.to_proto(Prepare(ID, (), seconds)).prepare.timeout_ms == milliseconds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("converter", CASES, ids=lambda converter: converter.__name__)
 def test_conversion_is_inverse(converter):
     """Any value comes back from its message, and from the bytes of its message."""

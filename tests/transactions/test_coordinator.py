@@ -254,6 +254,7 @@ async def test_nobody_hears_of_a_decision_that_is_not_durable(fails):
             assert set(heard) <= {StateKind.COMMITTING, StateKind.COMMITTED}
 
 
+@pytest.mark.slow
 async def test_a_disk_that_hangs():
     """Its owner is told that nobody knows, instead of waiting for ever; when the disk is back it is committed."""
     actors, log = Actors(), Slow()

@@ -335,6 +335,7 @@ def test_limits():
         core.add_operation(third, TransactionOperation("1", A, "add"))
 
 
+@pytest.mark.slow
 def test_timers_of_what_has_ended_are_cleared_away():
     """Many transactions in a short time leave no heap behind, and the timers that count stay."""
     core = CoordinatorCore(HERE, CONFIG)

@@ -108,6 +108,7 @@ async def test_step_by_step():
         assert cluster.balance("b") == 100
 
 
+@pytest.mark.slow
 async def test_many_at_once():
     """Transfers that meet each other: each ends, and the money is there."""
     async with bank("a", "b", "c") as cluster:
@@ -224,6 +225,7 @@ async def test_a_participant_that_dies_before_its_commit_is_durable(legacy):
         assert (cluster.balance("b"), cluster.balance("c")) == (90, 110)
 
 
+@pytest.mark.slow
 async def test_acknowledgements_that_are_lost():
     """The connections are cut amid a commit: it is told again until it is acknowledged, and applied once."""
     async with bank("a", "b", "c") as cluster:
@@ -247,6 +249,7 @@ async def test_acknowledgements_that_are_lost():
         assert (cluster.balance("b"), cluster.balance("c")) == (100 - committed, 100 + committed)
 
 
+@pytest.mark.slow
 async def test_logs_on_disk(tmp_path):
     """Everything is there after all nodes were stopped and started again."""
 
@@ -284,6 +287,7 @@ async def test_a_coordinator_that_comes_back_with_another_log(caplog):
         assert (cluster.balance("b"), cluster.balance("c")) == (70, 130)
 
 
+@pytest.mark.slow
 async def test_a_cancelled_commit_aborts_what_is_not_decided():
     """Its owner is gone, so it is given up, and the participants are free again."""
     async with bank("a", "b", "c") as cluster:
@@ -350,6 +354,7 @@ async def test_attempts_of_many():
         assert (cluster.balance("a"), cluster.balance("b")) == (80, 120)
 
 
+@pytest.mark.slow
 async def test_readers_see_whole_transfers():
     """While money moves to and fro, a snapshot has all of it; what a transaction has read is so when it commits."""
     async with bank("a", "b") as cluster:

@@ -76,6 +76,7 @@ def coordinator_busy(node):
     return phases - {"active"}
 
 
+@pytest.mark.slow
 async def test_a_whole_transaction(every):
     """Cancelled anywhere it is committed on both or on none, and nothing of it is left."""
 
@@ -91,6 +92,7 @@ async def test_a_whole_transaction(every):
     await every(scenario, least=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["begin", "add", "abort", "state"])
 async def test_the_steps_of_the_coordinator(every, step):
     """What was cancelled was done, or was not, and can be done again."""
@@ -133,6 +135,7 @@ async def test_receive(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["send", "broadcast", "query"])
 async def test_the_sender(every, way):
     """Cancelled anywhere, a message arrived or did not, and the next one does."""
@@ -159,6 +162,7 @@ async def test_the_sender(every, way):
     await every(scenario, least=2, **patient)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["prepare", "commit", "abort", "state"])
 async def test_participants(every, order):
     """Cancelled anywhere, an order is carried out or not, and its repetition has the same answer."""

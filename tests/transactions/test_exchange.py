@@ -268,6 +268,7 @@ async def test_who_waits_when_the_sender_is_closed():
     assert result.reached_nobody
 
 
+@pytest.mark.slow
 async def test_what_does_not_go_by_streams():
     """Large messages, transactions that no log knows, and more than a thousand at a time."""
     node = Node(lambda frame: ExchangeAnswersProto())
@@ -293,6 +294,7 @@ async def test_a_node_without_streams_is_asked_once():
         assert (stats.total_requests, stats.total_errors) == (6, 1)
 
 
+@pytest.mark.slow
 async def test_nodes_use_them():
     """Once they are open a transaction is no call more, and all of it is as before: votes, refusals, and the end."""
     async with bank("a", "b", "c") as cluster:
@@ -315,6 +317,7 @@ async def test_nodes_use_them():
         assert cluster.nodes["b"].participants.in_doubt == 0
 
 
+@pytest.mark.slow
 async def test_they_are_cut_amid_transfers():
     """Again and again; each transfer takes effect once, or not at all and says so."""
     async with bank("a", "b", "c") as cluster:

@@ -228,6 +228,7 @@ async def test_a_node_is_looked_at_again_after_a_minute():
     assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
 
 
+@pytest.mark.slow
 async def test_only_so_many_callers_are_known():
     """Whatever names a directory takes for nodes."""
 

@@ -244,6 +244,7 @@ async def test_a_broadcast_is_grouped_by_node():
         assert (await sender.broadcast_message([], Commit(ID))).deliveries == {}
 
 
+@pytest.mark.slow
 async def test_a_large_broadcast_is_split():
     """A node takes a thousand targets at a time."""
     node = Scripted()

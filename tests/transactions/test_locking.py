@@ -23,6 +23,7 @@ def id_of(number, tried=0):
     return TransactionId.generate(NodeId("n1"), random=Random(number), previous_attempts=tried)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.sampled_from(ACTORS), min_size=1), max_size=12), st.randoms(use_true_random=False))
 def test_everybody_has_a_turn(wanted, chance):
     """Whoever leaves in whatever order: those under way share no actor, all come to their turn, nothing is left."""
@@ -46,6 +47,7 @@ def state(shared):
     return None if shared else "{}"
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 3), st.booleans(), st.booleans()), max_size=40))
 def test_only_older_ones_wait_long(moves):
     """Writers have an actor alone; no free actor has a queue; after a while only older ones wait for who has it."""
@@ -94,6 +96,7 @@ def test_locks_of_a_circle_do_not_make_the_next_one_last_longer():
     assert table.patience < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("coordinators", [1, 4])
 def test_nobody_is_left_out(coordinators):

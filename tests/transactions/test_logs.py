@@ -110,6 +110,7 @@ def test_a_directory_has_one_user(tmp_path, kind):
     third.close()
 
 
+@pytest.mark.slow
 @KINDS
 def test_every_flipped_bit_is_refused(tmp_path, kind, monkeypatch):
     """Nothing that was acknowledged is missing silently; the error says what to do."""
@@ -143,6 +144,7 @@ def test_a_log_has_an_id_for_life(tmp_path):
     assert len({*ids, MemoryLog().load().log_id, MemoryLog().load().log_id, 0}) == 5
 
 
+@pytest.mark.slow
 @KINDS
 def test_a_checkpoint_takes_the_place_of_what_made_the_state(tmp_path, kind):
     """What is written while it is made is not lost, and the log is no longer than the state wants it."""
@@ -212,6 +214,7 @@ class Failing(LocalFiles):
         return Lock()
 
 
+@pytest.mark.slow
 def test_a_killed_process_has_written_what_it_said(tmp_path):
     """What write() returned for is there; a batch is there whole or not at all."""
     program = f"""

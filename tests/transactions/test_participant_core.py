@@ -428,6 +428,7 @@ def test_what_is_past_stays_past():
     assert horizons == sorted(horizons)
 
 
+@pytest.mark.slow
 def test_aborted_transactions_are_forgotten_by_and_by():
     """Ten thousand are remembered; a Prepare that is later still ends in a question."""
     core, first = made(), id_at()
@@ -457,6 +458,7 @@ def test_a_transaction_is_found_among_all_that_are_remembered():
     assert len(core._history._index) == sum(bool(core.actors_of(identity)) for identity in seen)
 
 
+@pytest.mark.slow
 def test_a_question_costs_the_same_however_much_is_remembered():
     """Anybody may ask how a transaction stands: a thousand questions about ten thousand transactions take a moment."""
     applied = [(A, id_at(number)) for number in range(10_000)]

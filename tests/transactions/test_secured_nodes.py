@@ -62,6 +62,7 @@ async def cluster(issuer, *names):
         yield nodes
 
 
+@pytest.mark.slow
 async def test_a_certificate_of_the_same_authority_is_no_node(tmp_path):
     """Nodes commit together; a web shop may ask whether they serve, and speaks for none of them."""
     issuer = Issuer(tmp_path)

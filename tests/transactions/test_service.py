@@ -218,6 +218,7 @@ async def test_a_broadcast_gives_each_its_own_operations():
     assert (one.heard, two.heard) == ([("prepare", ["1", "2", "3"], 2.5)], [("prepare", [], 2.5)])
 
 
+@pytest.mark.slow
 def test_what_a_broadcast_costs_is_linear_in_its_targets():
     """9,000 took half a minute when each looked through the operations of all."""
     targets = [AddressableReference("Account", StringKey(str(number))) for number in range(9_000)]

@@ -65,6 +65,7 @@ def test_an_answer_to_nothing():
     assert BandwidthEstimator(WINDOW).answered(1.0) is None
 
 
+@pytest.mark.slow
 def test_the_wire_announces_larger_windows():
     """SETTINGS for the streams, WINDOW_UPDATE for the connection; the peer may use both at once."""
     server = started_server()

@@ -56,6 +56,7 @@ def bomb(encoding, size):
     return first + second * (size // MIB - 1)
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300), st.integers(1, 400), st.sampled_from(ENCODINGS))
 @fuzz(300)
 def test_what_was_compressed_comes_back(data, times, encoding):
@@ -77,6 +78,7 @@ def test_messages_that_gain_nothing_stay_as_they_are(encoding):
     assert type(compress(b"a" * 64, encoding)) is CompressedMessage
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200), st.sampled_from([*ENCODINGS, "zstd", None]), st.integers(0, 300))
 @fuzz(500)
 def test_any_bytes_give_a_message_or_one_error(data, encoding, limit):
@@ -85,6 +87,7 @@ def test_any_bytes_give_a_message_or_one_error(data, encoding, limit):
     assert result in FAULTS or len(result) <= limit
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=1, max_size=300), st.data(), st.sampled_from(ENCODINGS))
 @fuzz(300)
 def test_a_changed_byte_gives_a_message_or_one_error(data, draw, encoding):
@@ -114,6 +117,7 @@ def test_inputs_longer_than_one_step(encoding):
     assert decompress(squeezed(message, encoding), encoding, ENCODINGS, MIB * 4) == message
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_a_bomb_costs_no_more_than_the_limit(encoding):

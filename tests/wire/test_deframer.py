@@ -34,6 +34,7 @@ def cut(data, points):
     return [data[start:end] for start, end in itertools.pairwise(edges) if end > start]
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.one_of(st.binary(max_size=30), st.integers(900, 5_000).map(bytes)), max_size=8),
     st.lists(st.integers(0, 10**6), max_size=12),
@@ -49,6 +50,7 @@ def test_messages_are_the_same_however_they_are_cut(messages, points, around):
     assert deframer.between_messages
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60), st.lists(st.integers(0, 100), max_size=6))
 @fuzz(300)
 def test_any_bytes_give_messages_or_one_status(data, points):
@@ -126,6 +128,7 @@ def test_compressed_messages_keep_their_mark(chunk):
     assert got == [b"squeezed", b"", b"plain", b""]
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 @pytest.mark.parametrize("chunk", [1, 2, 7, 100])
 @pytest.mark.parametrize("around", [0, 9, 60_000])

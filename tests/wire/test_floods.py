@@ -63,6 +63,7 @@ def test_window_updates_of_one_byte_on_streams_count_too():
     assert borne(connection, lambda count: raw.window_update(1 + count % 2 * 2, 1)) == LIMITS.control
 
 
+@pytest.mark.slow
 def test_a_settings_frame_of_thousands_counts_as_many():
     """One frame may hold 2,730 settings; a flood of those ends sooner."""
     frame = raw.settings(*[(4, 65_535 + number % 2) for number in range(2_730)])

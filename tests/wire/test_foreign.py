@@ -57,6 +57,7 @@ def test_content_types(content_type, grpc):
     assert is_grpc(content_type) is grpc
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from([b"application/grpc", b"application/grpc+proto", b"text/plain", b"application/grpc-web"]),
     st.lists(st.booleans(), min_size=22, max_size=22),
@@ -72,6 +73,7 @@ def test_media_types_compare_without_case(media_type, upper, blank, parameters):
     assert is_grpc(blank + mixed + parameters + blank) is is_grpc(media_type)
 
 
+@pytest.mark.slow
 @given(STATUSES, TYPES, st.binary(max_size=3_000), st.sampled_from([None, 1, 7, 500]), st.booleans())
 @fuzz(300)
 def test_no_body_is_parsed_as_messages(status, content_type, body, chunk, trailers):
@@ -91,6 +93,7 @@ def test_no_body_is_parsed_as_messages(status, content_type, body, chunk, traile
     assert client.window.available + client.window.owed == client.window.size + client.window.lent
 
 
+@pytest.mark.slow
 @given(TYPES, STATUSES, st.binary(max_size=1_000), st.integers(1, 16), st.sampled_from([None, 1, 50]))
 @fuzz(200)
 def test_a_status_in_the_trailers_counts(content_type, status, body, number, chunk):

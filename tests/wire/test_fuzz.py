@@ -100,6 +100,7 @@ def run(side, data, cut, *, eof=True):
     return told(events)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(data=st.binary(max_size=300), cut=CUTS)
 @fuzz(150)
@@ -108,6 +109,7 @@ def test_any_first_bytes(side, data, cut):
     assert run(side, data, cut) == run(side, data, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(data=st.binary(max_size=300), cut=CUTS)
 @fuzz(150)
@@ -117,6 +119,7 @@ def test_any_bytes_after_the_hello(side, data, cut):
     assert run(side, data, cut) == run(side, data, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), cut=CUTS)
 @fuzz(400)
@@ -126,6 +129,7 @@ def test_any_frames_after_the_hello(side, frames, cut):
     assert run(side, data, cut) == run(side, data, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), seed=st.integers(0, 2**32))
 @fuzz(300)
@@ -235,6 +239,7 @@ def mutate(data, random):
     return bytes(changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("side", ["client", "server"])
 def test_mutated_conversations(side, seed):
@@ -297,6 +302,7 @@ def unknown_frames(_):
     return raw.frame(0xEE, 0, 0, bytes(16_000))
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 @pytest.mark.parametrize(
     "attack",
@@ -316,6 +322,7 @@ def test_memory_is_bounded(attack):
     assert_sound(connection)
 
 
+@pytest.mark.slow
 def test_random_bytes_in_bulk():
     """Megabytes of noise behind a good hello end at once and cost nothing."""
     random = Random(3)
@@ -327,6 +334,7 @@ def test_random_bytes_in_bulk():
             assert_sound(connection)
 
 
+@pytest.mark.slow
 def test_events_of_one_stream_end_once():
     """After the end, the failure or the reset of a stream that the peer has finished, nothing more is told of it."""
     random = Random(8)

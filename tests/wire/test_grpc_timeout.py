@@ -11,6 +11,7 @@ from orbit_net.wire.grpc_timeout import decode_timeout, encode_timeout
 from support.wirefuzz import fuzz
 
 
+@pytest.mark.slow
 @given(st.floats(min_value=1e-9, max_value=99_999_999 * 3_600, allow_nan=False))
 @example(0.01)
 @example(99_999.999)
@@ -94,6 +95,7 @@ def test_a_malformed_timeout_is_an_error(value):
         decode_timeout(value)
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=12))
 @fuzz(200)
 def test_any_timeout_is_read_or_refused(value):

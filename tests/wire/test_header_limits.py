@@ -104,6 +104,7 @@ def test_above_the_bound_the_connection_ends(make):
         assert connection.failure.error_code == raw.ENHANCE_YOUR_CALM
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
 def test_the_table_stays_in_step(side):
     """Entries that come with a list which is too large are there for the next list."""

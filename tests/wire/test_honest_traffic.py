@@ -22,6 +22,7 @@ pytestmark = pytest.mark.once
 LIMITS = FloodLimits()
 
 
+@pytest.mark.slow
 def test_a_client_that_uses_most_answers_may_abandon_some():
     """Every call that is answered allows one that is not: hedges and cancelled calls are honest."""
     connection = started_server()
@@ -35,6 +36,7 @@ def test_a_client_that_uses_most_answers_may_abandon_some():
     assert connection.failure is None
 
 
+@pytest.mark.slow
 def test_taking_the_first_reply_and_leaving():
     """Fifty times a second for a minute, beside a stream that goes on all the while."""
     pair = Pair()
@@ -89,6 +91,7 @@ def test_a_server_that_resets_everything_is_no_flood():
     assert connection.failure is None
 
 
+@pytest.mark.slow
 def test_late_answers_to_cancelled_calls_are_no_flood():
     """A client that gives up on many calls at once still gets their headers, trailers and resets."""
     connection = started_client()
@@ -114,6 +117,7 @@ def test_late_answers_to_cancelled_calls_are_no_flood():
     assert connection.failure is not None, "and not for ever"
 
 
+@pytest.mark.slow
 def test_probes_of_bandwidth_are_no_flood():
     """gRPC peers send a PING with each burst of data to measure the line."""
     connection = started_server()
@@ -125,6 +129,7 @@ def test_probes_of_bandwidth_are_no_flood():
     assert connection.failure is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 100, 10_000])
 def test_window_updates_for_what_we_sent_are_no_flood(batch):
     """A peer may return every message's credit on its own, for the stream and for the connection, however late."""
@@ -141,6 +146,7 @@ def test_window_updates_for_what_we_sent_are_no_flood(batch):
     assert connection.failure is None
 
 
+@pytest.mark.slow
 def test_a_hundred_half_closes_at_once_are_no_flood():
     """Every stream of a client may end with an empty frame, all of them in a row (PROTOCOL-HTTP2, "EOS")."""
     pair = Pair()
@@ -159,6 +165,7 @@ def test_a_hundred_half_closes_at_once_are_no_flood():
             assert_whole(end)
 
 
+@pytest.mark.slow
 def test_half_closes_that_cross_early_answers_are_no_flood():
     """Calls whose handlers do not read: their ends arrive when the streams are gone."""
     pair = Pair()
@@ -178,6 +185,7 @@ def test_half_closes_that_cross_early_answers_are_no_flood():
             end.events.clear()
 
 
+@pytest.mark.slow
 def test_early_answers_that_are_answered_by_resets_are_no_flood():
     """A client that drops its request because the answer is complete may say so with RST_STREAM(NO_ERROR), each time,
     and a server that ended early says it too."""
@@ -200,6 +208,7 @@ def test_early_answers_that_are_answered_by_resets_are_no_flood():
             assert_whole(end)
 
 
+@pytest.mark.slow
 def test_a_busy_honest_pair_never_trips_a_limit():
     """Random busy traffic with the clock standing still: no bucket is refilled, none runs dry."""
     random = Random(9)

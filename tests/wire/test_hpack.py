@@ -42,6 +42,7 @@ def test_the_same_template_costs_a_few_bytes_from_the_second_time_on():
         assert decoder.decode(block, raw=True) == list(mine.fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "times"), [(10, 2_000), (200, 1_000), (900, 500), (5_000, 100)])
 def test_hundreds_of_templates_are_right_when_the_table_is_full(size, times):
     """Whatever the order of use and however full the table, each block says what was asked for."""
@@ -70,6 +71,7 @@ def test_a_full_table_is_left_alone():
     assert list(decoder.header_table.dynamic_entries) == before
 
 
+@pytest.mark.slow
 def test_random_table_sizes_between_random_blocks():
     """The peer may change SETTINGS_HEADER_TABLE_SIZE at any time, to 0 and back (RFC 7541 §4.2, §6.3)."""
     random = Random(11)
@@ -142,6 +144,7 @@ def test_extra_fields_enter_no_table():
 # --- the decoder, against the encoder of another library ----------------------------------------------
 
 
+@pytest.mark.slow
 def test_blocks_of_a_stranger_are_read_as_it_reads_them():
     """Random lists through hpack's encoder, table sizes included: the same fields as hpack's own decoder."""
     random = Random(2)
@@ -185,6 +188,7 @@ def test_an_insertion_that_evicts_is_seen_although_the_table_looks_the_same():
     assert ours.decode(older).fields == [(b"x", b"1")]
 
 
+@pytest.mark.slow
 def test_the_memory_of_blocks_is_bounded():
     """However many different blocks come, few are kept, small or large."""
     ours = HeaderDecoder(2**16)
@@ -247,6 +251,7 @@ def test_what_was_concluded_from_a_malformed_timeout_is_not_shared():
         block.parsed = value
 
 
+@pytest.mark.slow
 def test_of_much_metadata_only_what_varies_is_read_again(monkeypatch):
     """Sixty fields of which a few have another value each time are what they would be if all of them were read."""
     random = Random(8)
@@ -349,6 +354,7 @@ PIECES = [
 """Fields of every kind, and pieces of fields."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beginning", [b"", b"".join(literal(b"x-%d" % number, b"v" * 100) for number in range(6))])
 def test_any_bytes_mean_what_they_mean_to_another_library(beginning):
     """Whole fields, broken ones and changes of the table in any order: the same lists, and the same are refused.

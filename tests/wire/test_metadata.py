@@ -38,6 +38,7 @@ PAIRS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(PAIRS)
 @fuzz(200)
 def test_metadata_arrives_as_it_was_given(pairs):
@@ -48,6 +49,7 @@ def test_metadata_arrives_as_it_was_given(pairs):
     ]
 
 
+@pytest.mark.slow
 @given(
     st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN, "grpc-timeout", "grpc-x"])), st.one_of(TEXT, st.binary())
 )
@@ -65,6 +67,7 @@ def test_what_can_be_given_is_well_formed(key, value):
         assert block.content_length is None
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN])), TEXT), max_size=8))
 @fuzz(200)
 def test_what_was_received_can_be_given_on(pairs):
@@ -191,6 +194,7 @@ def test_broken_base64_is_an_error(value):
         decode_metadata([(b"x-bin", value)])
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 @fuzz(200)
 def test_binary_values_survive(value):
@@ -200,6 +204,7 @@ def test_binary_values_survive(value):
     assert decode_binary(encoded) == decode_binary(b64encode(value)) == value
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60))
 @example(b"=")
 @example(b"====")
@@ -210,6 +215,7 @@ def test_any_binary_value_is_decoded_or_refused(value):
         assert isinstance(decode_binary(value), bytes)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.binary(max_size=12), st.binary(max_size=20)), max_size=5))
 @fuzz(200)
 def test_any_fields_give_metadata_or_one_error(fields):
@@ -249,6 +255,7 @@ def test_a_status_message_is_percent_encoded(text, encoded):
     assert decode_message(sent) == text
 
 
+@pytest.mark.slow
 @given(st.text(max_size=80) | st.text(" %a\n", max_size=8))
 @fuzz(300)
 def test_any_status_message_survives(text):
@@ -285,6 +292,7 @@ def test_a_broken_status_message_stays_readable(value, text):
     assert decode_message(value) == text
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60))
 @fuzz(200)
 def test_any_status_message_can_be_read(value):

@@ -93,6 +93,7 @@ def test_a_message_larger_than_the_window_arrives_in_padded_frames(window, pad, 
     peer.deliver([bytes(3 * window), b"", b"x" * window])
 
 
+@pytest.mark.slow
 @given(
     window=st.sampled_from([64, 100, 256, 257, 512, 1_000]),
     pads=st.lists(st.integers(0, 255), min_size=1, max_size=5),

@@ -45,6 +45,7 @@ def test_credit_is_announced_in_halves():
     assert 700_000 // 50_000 <= updates <= 2 * 700_000 // 35_000
 
 
+@pytest.mark.slow
 def test_random_traffic_leaves_no_byte_behind():
     """After random calls in both directions are read and released, both ends have their whole windows."""
     random = Random(7)
@@ -121,6 +122,7 @@ def test_what_an_ended_stream_left_unread_returns_to_the_connection(end, pumped)
         assert_even(pair)
 
 
+@pytest.mark.slow
 def test_twenty_thousand_calls_that_nobody_reads_do_not_stall():
     """Requests whose handlers never look at them cost no window (grpclib stalls after some 13,000)."""
     pair = Pair(client=SMALL, server=SMALL)

@@ -132,6 +132,7 @@ def streams_alive():
     return sum(isinstance(thing, Stream) for thing in gc.get_objects())
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 def test_streams_that_were_reset_while_they_wait_for_window_are_forgotten():
     """Calls that are cancelled while the connection's window is closed leave nothing behind."""
@@ -153,6 +154,7 @@ def test_streams_that_were_reset_while_they_wait_for_window_are_forgotten():
     assert streams_alive() == before
 
 
+@pytest.mark.slow
 @pytest.mark.cpython
 def test_streams_that_waited_for_window_are_forgotten_when_they_are_done():
     """A stream that waited has its turn once the window opens, and leaves the queue for good."""

@@ -1,5 +1,6 @@
 """The ids of streams rise, and what a client passes over stays closed (RFC 9113 §5.1.1)."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -8,6 +9,7 @@ from support import rawframes as raw
 from support.wirepair import TRAILERS_ONLY
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 40).map(lambda number: 2 * number + 1), min_size=1, max_size=25))
 def test_a_stream_id_must_rise(numbers):
     """RFC 9113 §5.1.1: an id that was passed over is a connection error; one that was used may still get trailers."""

@@ -1,5 +1,6 @@
 """One receive window by itself (RFC 9113 §5.2, §6.9)."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,6 +10,7 @@ from support.wirefuzz import fuzz
 MAX_WINDOW = 2**31 - 1
 
 
+@pytest.mark.slow
 @given(
     st.integers(64, MAX_WINDOW),
     st.lists(st.tuples(st.sampled_from(["charge", "credit", "lend"]), st.integers(0, 2**32)), max_size=40),

@@ -98,6 +98,7 @@ async def test_pick_first():
         assert await counts(stub, 5) == {2: 5}
 
 
+@pytest.mark.slow
 async def test_pick_first_shuffles():
     """Channels with other chances take other servers."""
     seen = set()
@@ -130,6 +131,7 @@ async def test_least_request_avoids_a_slow_server():
         assert answers.total() == 200
 
 
+@pytest.mark.slow
 async def test_ring_hash():
     """A key has one server; when that stops the key moves and others stay; when it is back, so is the key."""
     async with fleet(4, balancing=RingHash(header="user")) as (servers, channel, stub):
@@ -171,6 +173,7 @@ async def test_static_weights():
             assert all(abs(found[n] - 20 * (n + 1)) <= 3 for n in range(3))
 
 
+@pytest.mark.slow
 async def test_the_one_bad_of_ten_is_ejected_and_taken_back():
     """Its calls fail; after a sweep nobody meets it any more, and after its time everybody may again."""
     detection = OutlierDetection(

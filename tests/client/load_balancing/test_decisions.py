@@ -184,6 +184,7 @@ def test_the_size_of_a_ring():
     assert len(Ring.of([(f"h{n}:1", 1.0) for n in range(10)], smallest=8_000, largest=8_000)) == 8_000
 
 
+@pytest.mark.slow
 def test_a_ring_gives_shares_by_weight():
     """Twice the weight, twice the keys, within what 4,096 places allow."""
     ring = Ring.of([("a:1", 1.0), ("b:1", 2.0), ("c:1", 1.0)], smallest=4_096, largest=4_096)
@@ -331,6 +332,7 @@ def cost(pick, number=5_000):
     return best(work, 5) / number * 1e6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [10, 10_000])
 def test_a_pick_costs_less_than_20_microseconds(count, random):
     """Of ten backends and of ten thousand; the ring of these has 102,400 places at least."""
@@ -391,6 +393,7 @@ class Keyed:
         self.hash_key = key
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([0.3, 1.0, 1.5, 7.0]), min_size=1, max_size=12), st.randoms(use_true_random=False))
 @settings(max_examples=40)
 @pytest.mark.parametrize("places", [None, 10])

@@ -38,6 +38,7 @@ async def asked(stub, number):
     return found
 
 
+@pytest.mark.slow
 async def test_shares_follow_the_load_reports_of_calls():
     """Each server has its share within 10 %, also after the loads have changed places."""
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1)
@@ -71,6 +72,7 @@ async def test_shares_follow_the_load_reports_of_calls():
         assert parts == pytest.approx([1 / 7, 2 / 7, 4 / 7], rel=0.1)
 
 
+@pytest.mark.slow
 async def test_shares_follow_reports_out_of_band():
     """The servers are asked on a stream beside the calls, and say it without one."""
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1, out_of_band=True, report_period=0.05)

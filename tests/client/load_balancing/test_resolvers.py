@@ -274,6 +274,7 @@ async def test_updates_that_are_pushed():
             assert await stub.unary(b"x") == b"0"
 
 
+@pytest.mark.slow
 async def test_a_server_that_leaves_a_ring():
     """Its keys move to others, and no other key does."""
     async with servers_only(5) as servers:

@@ -42,6 +42,7 @@ def endless(plugin):
     return relay(plugin, say), times
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends", ["client", "server"])
 async def test_a_clean_up_without_an_end(plugin, endless, ends, anyio_backend_name):
     """It is cut off when its time is up, on asyncio; on trio every wait is cancelled at once, as always there."""

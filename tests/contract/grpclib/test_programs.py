@@ -14,7 +14,7 @@ import pytest
 from orbit_net.grpclib.client import Channel
 from support.patience import HANG
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 HERE = Path(__file__).parent
 PROGRAMS = sorted(path.stem for path in (HERE / "programs").glob("*.py"))

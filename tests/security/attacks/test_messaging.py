@@ -71,6 +71,7 @@ async def say(stub, name, status="STOPPED"):
     return await stub.get_connection_info(ConnectionInfoRequestProto(), metadata=news, timeout=60)
 
 
+@pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("status", ["DRAINING", "STOPPED"])
 async def test_a_cluster_is_not_talked_down(secured, status):
@@ -91,6 +92,7 @@ async def test_a_cluster_is_not_talked_down(secured, status):
         await works(nodes)
 
 
+@pytest.mark.slow
 async def test_claims_do_not_become_questions():
     """However often it is said that a node leaves, by many at once or by one after the other, it has its peace."""
     async with virtual_time(), cluster("n1", "n2", hang=3_600) as ([first, _], wires), outsider(wires, first) as stub:
@@ -197,6 +199,7 @@ async def test_nobody_withdraws_what_others_have_asked(secured):
         assert values == ["g", "g"]
 
 
+@pytest.mark.slow
 @SECURED
 async def test_a_route_is_as_long_as_it_may_be(secured):
     """A message with 30,000 nodes to pass is refused before they are looked at."""
@@ -226,6 +229,7 @@ def bombs_of(shape):
     return [compressed(invocation(number, f"k{number}", "wait", BOMBS[shape]), gzip) for number in range(12)]
 
 
+@pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 @pytest.mark.parametrize("shape", BOMBS)
@@ -247,6 +251,7 @@ async def test_small_messages_that_grow(secured, what, shape):
         await until(lambda: not node.service._budget.held)
 
 
+@pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 async def test_a_full_stream(secured, what):
@@ -269,6 +274,7 @@ async def test_a_full_stream(secured, what):
         await until(lambda: not budget.held)
 
 
+@pytest.mark.slow
 @SECURED
 async def test_answers_that_nobody_reads(secured):
     """They wait as far as there is room for them, and nothing more is read; the node goes on."""
@@ -309,6 +315,7 @@ class Library:
         return "x" * size
 
 
+@pytest.mark.slow
 @SECURED
 async def test_answers_that_are_larger_than_their_questions(secured):
     """Those that have no room are lost, and are said to be; the room for others is not theirs."""
@@ -332,6 +339,7 @@ async def test_answers_that_are_larger_than_their_questions(secured):
 # --- actors that nobody needs --------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("source", [None, "somebody"])
 @pytest.mark.parametrize("far", [True, False], ids=["far", "near"])
@@ -356,6 +364,7 @@ async def test_actors_brought_to_life_one_after_the_other(secured, source, far):
             assert await caller.ref("Ledger", key).invoke("add", 1) == 1
 
 
+@pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("where", ["mailbox", "link"])
 async def test_a_stream_that_has_ended_costs_nothing(secured, where):

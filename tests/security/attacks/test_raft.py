@@ -56,6 +56,7 @@ def heartbeat(name, term, **fields):
     return AppendEntriesRequestProto(term=term, leader_id=name, **fields)
 
 
+@pytest.mark.slow
 @names
 async def test_one_request_does_not_end_a_cluster(security, name):
     """A term from which there is no next one: by whichever message that tells a term, and in an answer to nothing."""
@@ -76,6 +77,7 @@ async def test_one_request_does_not_end_a_cluster(security, name):
         assert scene.refused == refused + 6
 
 
+@pytest.mark.slow
 @names
 async def test_a_vote_is_not_had_for_asking(security, name):
     """Whoever says that the leader has asked for the election: the term stays, and so does the leader."""
@@ -163,6 +165,7 @@ def _numbers(answer):
     return [] if isinstance(answer, Status) else [value for value in vars(answer).values() if isinstance(value, int)]
 
 
+@pytest.mark.slow
 async def test_small_messages_that_become_large(security):
     """Twelve at the same time, of 16 KB on the wire and 16 MB behind that: none is inflated."""
     entry = LogEntryProto(term=9, index=1, command="0" * (15 * MIB))

@@ -26,7 +26,7 @@ from support.raftstranger import Scene, attacked
 from support.settle import until
 from support.yardstick import traced
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
 MIB = 1_048_576
 NAMES = ["a", "b", "c", "default:a", "(default:c)", "mallory", "", "x" * 5_000, "\0", "ü:ö", ":", "()"]

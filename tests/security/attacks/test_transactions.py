@@ -144,6 +144,7 @@ async def test_nobody_reads_without_being_a_node(secure, name):
         assert refused(cluster) == 1
 
 
+@pytest.mark.slow
 async def test_no_actor_is_locked_by_a_stranger(secure):
     """Not for ever, and not for a moment: the next transaction gets it."""
     async with attacked(secure, participant_config=QUIET) as (
@@ -227,6 +228,7 @@ async def test_nobody_votes_for_a_participant(secure):
         await coordinator.abort_transaction(ours)
 
 
+@pytest.mark.slow
 async def test_a_broadcast_to_thousands(secure):
     """9,000 targets in some 600 KB are refused with the reason, and cost no more than to read them."""
     actors = [account("b", number) for number in range(9_000)]
@@ -289,6 +291,7 @@ async def test_a_stream_gives_a_stranger_nothing_more(secure, name):
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
+@pytest.mark.slow
 async def test_a_stream_speaks_for_one_node():
     """It has prepared by one name, and does not commit by another; nor does it say more at a time than it may."""
     async with attacked(None) as (_, stub):
@@ -304,6 +307,7 @@ async def test_a_stream_speaks_for_one_node():
         assert await asked(stub, greeting, large) is Status.RESOURCE_EXHAUSTED
 
 
+@pytest.mark.slow
 async def test_who_reads_no_answers_is_not_read():
     """A stream takes no more requests when its answers are not taken, so that they do not pile up."""
     frame, sent = ExchangeRequestsProto(sender_node_id="a", commits=range(300)), 0
@@ -325,6 +329,7 @@ async def test_who_reads_no_answers_is_not_read():
         assert sent < 5_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 async def test_a_stream_of_questions_that_wait(what):
     """Thousands that need somebody else's answer: 64 at a time get one, the others are sent back."""
@@ -356,6 +361,7 @@ async def test_a_stream_of_questions_that_wait(what):
         await cluster.start("c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 async def test_names_that_are_made_up(secure, what):
     """Hundreds of coordinators with names of any length leave nothing behind."""
