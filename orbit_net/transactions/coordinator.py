@@ -35,7 +35,7 @@ from orbit_net.transactions.core_driver import CoreDriver
 from orbit_net.transactions.dispatcher import Dispatcher
 from orbit_net.transactions.log import MemoryLog
 from orbit_net.transactions.open_transaction import OpenTransaction
-from orbit_net.transactions.report import Report
+from orbit_net.transactions.report import Report, ReportedParticipants
 from orbit_net.transactions.transaction_id import TransactionId
 from orbit_net.transactions.waiter import Waiter
 
@@ -98,6 +98,7 @@ class TransactionCoordinator(Openable):
         )
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
         self._random = random
+        self._latest_ms = 0
         self._odd = LogGate(OUTAGE)
         self._waiters: dict[TransactionId, Waiter] = {}
 
@@ -168,11 +169,16 @@ class TransactionCoordinator(Openable):
         await anyio.lowlevel.checkpoint()
         self._check()
         number = self._core.next_number()
+        now_ms = None
+        if not self._core.log_id:
+            # Participants order the transactions of a log without an ID by this time, so it must not go back.
+            now_ms = self._latest_ms = max(self._latest_ms, int(time.time() * 1_000))
         identity = TransactionId.generate(
             self.node_id,
             log_id=self._core.log_id,
             number=number,
             previous_attempts=previous_attempts,
+            now_ms=now_ms,
             random=self._random,
         )
         self._core.begin(identity, home().clock(), votes)
@@ -350,7 +356,7 @@ class TransactionCoordinator(Openable):
             return None
         age = anyio.current_time() - transaction.changed
         updated_at = max(transaction_id.created_at, int((time.time() - age) * 1_000))
-        return Report(transaction.state, transaction.participants, updated_at, transaction.homes)
+        return Report(transaction.state, ReportedParticipants(transaction.participants), updated_at, transaction.homes)
 
     # --- doing what the core says ----------------------------------------------------------------
 

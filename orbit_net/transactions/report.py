@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.transactions.core.messages import TransactionState
 
-__all__ = ["Report"]
+__all__ = ["Report", "ReportedParticipants"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,3 +26,20 @@ class Report:
     participants: Mapping[AddressableReference, AddressableReference]
     updated_at: int
     homes: Mapping[AddressableReference, NodeId] = field(default_factory=dict)
+
+
+class ReportedParticipants(dict["AddressableReference", "AddressableReference"]):
+    """The mapping ``Report.participants``, which can also be indexed and compared as the tuple that it used to be."""
+
+    __slots__ = ()
+
+    def __getitem__(self, key: Any) -> Any:
+        return tuple(self)[key] if isinstance(key, (int, slice)) else super().__getitem__(key)
+
+    def __eq__(self, other: object) -> bool:
+        return tuple(self) == other if isinstance(other, tuple) else super().__eq__(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = None

@@ -441,6 +441,22 @@ async def test_old_transaction_program_commits_across_a_restart():
                         target=ALICE, operation_type="debit", data=30, compensation=1
                     )
                 assert (added.compensation_data, node.state(ALICE)) == (1, balance)
+                participants = node.coordinator.report(transaction.id).participants
+    # They were a tuple in one release, and are a mapping in the next.
+    assert participants == (ALICE,)
+    assert participants == {ALICE: ALICE}
+    assert participants != ()
+    assert participants[0] == participants[ALICE] == ALICE
+
+
+async def test_creation_times_do_not_go_back_with_an_old_log(monkeypatch):
+    """Such a log has no ID, so participants order its transactions by these times."""
+    with deprecated():
+        async with TransactionNode(NODE, StaticNodeResolver([]), log=OldLog(MemoryLog())) as node:
+            first = await node.coordinator.begin_transaction()
+            monkeypatch.setattr("time.time", lambda: 1_000.0)
+            second = await node.coordinator.begin_transaction()
+    assert second.place == first.place
 
 
 def test_coordinator_core_recovers_records_and_looks_them_up():

@@ -34,6 +34,9 @@ from orbit_net.server import Service
 Gen = Callable[[dict[str, str]], str]
 Import = Callable[[str], ModuleType]
 
+ALIASES = {"compression", "deadline", "hash_key", "metadata", "retry", "timeout", "wait_for_ready"}
+"""Deprecated attributes of a stub. Calls do not read them, so an rpc keeps such a name and replaces the attribute."""
+
 
 def _proto(text: str, package: str = "a") -> dict[str, str]:
     return {f"{package}.proto": f'syntax = "proto3"; package {package};\n{text}'}
@@ -61,13 +64,13 @@ def _classes(text: str) -> dict[str, Any]:
 
 
 def _attributes(made: object) -> set[str]:
-    return {name for name in dir(made) if not name.startswith("__")}
+    return {name for name in dir(made) if not name.startswith("__")} - ALIASES
 
 
 def test_the_names_are_those_of_the_classes() -> None:
     """Methods, properties and what a constructor sets count, of both sides and of messages."""
     assert {"having", "channel", "_options", "_unary_unary"} <= METHODS
-    assert set(dir(Stub)) | set(dir(Service)) | set(vars(Stub(Channel("h:1")))) <= METHODS
+    assert (set(dir(Stub)) | set(dir(Service)) | set(vars(Stub(Channel("h:1"))))) - METHODS == ALIASES
     assert {"parse", "load", "dump", "to_dict", "is_set", "_unknown_fields", "_betterproto"} < FIELDS
     assert set(dir(betterproto2.Message)) <= FIELDS
 
