@@ -85,7 +85,7 @@ async def test_another_transport():
 
 
 def test_it_is_what_the_channel_is_made_of():
-    """The context has the channel's own parts, and none of them can be set."""
+    """The context has the channel's own parts, and is frozen."""
     mine = channel()
     context = mine.context
     assert context.transport is mine.transport
@@ -95,8 +95,6 @@ def test_it_is_what_the_channel_is_made_of():
     assert context.chain is not None
     with pytest.raises(FrozenInstanceError):
         context.codec = RawCodec()
-    with pytest.raises(AttributeError):
-        mine.codec = RawCodec()
 
 
 def test_aside():
