@@ -382,31 +382,26 @@ def objects(value, path=""):
             yield from objects(part, f"{path}[{index}]")
 
 
-@pytest.mark.slow
-@given(st.text(min_size=1), st.integers(0, 100))
-def test_an_unknown_key_of_a_service_config(key, place):
-    """Whatever it is and wherever it stands, the error has its path, and the keys that are known there."""
+def test_an_unknown_key_of_a_service_config_is_ignored_and_logged(caplog):
+    """Wherever it is, the config is the same as without it, and the warning has its path and the known keys."""
     import copy
 
-    assert ServiceConfig.from_json(CONFIG).methods
-    config = copy.deepcopy(CONFIG)
-    places = list(objects(config))
-    path, part = places[place % len(places)]
-    if key in part:
-        return
-    part[f"{key} "] = 1
-    with pytest.raises(ConfigurationError) as caught:
-        ServiceConfig.from_json(config)
-    assert printable(f"there is no {path}.{key} ".replace("no .", "no ")) in str(caught.value)
-    assert "; the keys here are " in str(caught.value)
+    expected = repr(ServiceConfig.from_json(CONFIG))
+    assert caplog.messages == []
+    for place in range(len(list(objects(CONFIG)))):
+        config = copy.deepcopy(CONFIG)
+        path, part = list(objects(config))[place]
+        part["odd\nkey"] = 1
+        caplog.clear()
+        assert repr(ServiceConfig.from_json(config)) == expected
+        [message] = caplog.messages
+        assert printable(f"{path}.odd\nkey".lstrip(".")) + "; known here: " in message
 
 
-def test_a_misspelt_key_of_a_service_config():
-    """As in the text that a person writes."""
-    with pytest.raises(ConfigurationError, match="there is no methodConfigs; the keys here are methodConfig, "):
-        Channel("h:1", service_config='{"methodConfigs": []}')
-    with pytest.raises(ConfigurationError, match=r"there is no methodConfig\[0\].retrypolicy; the keys"):
-        ServiceConfig.from_json({"methodConfig": [{"retrypolicy": {}}]})
+def test_a_misspelt_key_of_a_service_config(caplog):
+    """The warning shows the right spelling."""
+    Channel("h:1", service_config='{"methodConfigs": []}')
+    assert "unknown key methodConfigs; known here: methodConfig, " in caplog.text
 
 
 class Static:

@@ -5,9 +5,10 @@ Numbers may be strings, a duration is text in seconds.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from orbit_net.checks import shown
 from orbit_net.errors import ConfigurationError
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 __all__ = ["Node", "boolean", "duration", "integer", "number", "text"]
 
 Made = TypeVar("Made")
+
+_log: Final = logging.getLogger("orbit_net.client")
 
 _DURATION = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)s").fullmatch
 
@@ -79,13 +82,13 @@ class Node:
         return self.value if isinstance(self.value, Mapping) else self.refuse("an object")
 
     def only(self, *keys: str) -> Mapping[str, Any]:
-        """Return the object that stands here; refuses anything else, and an object with other keys than these."""
-        unknown = [key for key in self.mapping if key not in keys]
-        if unknown:
-            path = f"{self.path}.{unknown[0]}".lstrip(".")
-            raise ConfigurationError(
-                f"service config: there is no {path}; the keys here are {', '.join(keys) or 'none'}"
-            )
+        """Return this object; refuses any other value. Other keys are ignored, as in gRPC, with a warning."""
+        for key in self.mapping:
+            if key not in keys:
+                path = f"{self.path}.{key}".lstrip(".")
+                _log.warning(
+                    "service config: ignoring the unknown key %s; known here: %s", path, ", ".join(keys) or "none"
+                )
         return self.mapping
 
     def required(self, key: str, read: Callable[[Node], Any]) -> Any:

@@ -77,9 +77,9 @@ class ServiceConfig:
     def from_json(cls, config: str | Mapping[str, Any]) -> ServiceConfig:
         """Return what gRPC's JSON says, as text or as the mapping that ``json.loads`` gives.
 
-        Raises :class:`ConfigurationError` with the path and the value of what is wrong, and what is allowed there. That
-        goes for keys too: gRPC's own clients ignore those that they do not know, and with them what is misspelt. Only
-        a policy in ``loadBalancingConfig`` that is not known is passed over, with its content, for the next one.
+        Raises :class:`ConfigurationError` with the path and the value of what is wrong, and what is allowed there.
+        Unknown keys are ignored, as in gRPC, with a warning in the log because they may be misspelt. An unknown policy
+        in ``loadBalancingConfig`` is skipped for the next one.
         """
         from orbit_net.client.config.service_json import read_service_config  # noqa: PLC0415 - few have JSON
 
