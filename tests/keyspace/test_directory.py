@@ -5,7 +5,7 @@ import pytest
 from directory import test_etcd
 from support.keyspace_members import members
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)
