@@ -25,7 +25,7 @@ from orbit_net.security import tls_of
 from orbit_net.tasks import Openable, TaskOwner
 from orbit_net.together import together
 from orbit_net.transactions.convert import TargetConverter, TransactionMessageConverter
-from orbit_net.transactions.core.messages import Prepare
+from orbit_net.transactions.core.messages import Prepare, QueryStatus
 from orbit_net.transactions.exchange_pool import ExchangePool
 from orbit_net.transactions.response import deliveries_of, delivery_of
 from orbit_net.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, for_each, retry_table
@@ -156,7 +156,10 @@ class GrpcTransactionMessageSender(Openable):
             inline_reply=True,
         )
         call = stub.send_transaction_message(request, timeout=_seconds(timeout))
-        response = await (call if message.transaction_id.log_id else self._by_hand(message.transaction_id, call))
+        # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
+        # transaction of format 1, which has no log ID, is still being prepared.
+        manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
+        response = await (self._by_hand(message.transaction_id, call) if manual else call)
         delivery = delivery_of(response, name, message)
         if _log.isEnabledFor(logging.DEBUG):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
