@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -13,12 +14,15 @@ if TYPE_CHECKING:
 
     from orbit_net.disk.files import FileLock, Files, OpenFile
 
-__all__ = ["LogDirectory", "checkpoint_name", "segment_name"]
+__all__ = ["NUMBERED", "SET_ASIDE", "LogDirectory", "checkpoint_name", "segment_name"]
 
 _SEGMENT: Final = "log-"
 _CHECKPOINT: Final = "checkpoint-"
 _SMALL: Final = ("manifest", "mark")
 _ASIDE: Final = "damaged-"
+NUMBERED: Final = re.compile(rf"({_SEGMENT}|{_CHECKPOINT})\d{{12}}")
+"""The names of segments and checkpoints. A file with another name is never removed or renamed."""
+SET_ASIDE: Final = re.compile(rf"{_ASIDE}(\d+)-.+")
 
 
 def segment_name(number: int) -> str:
@@ -62,7 +66,7 @@ class LogDirectory:
 
     def numbered(self) -> list[str]:
         """Return the names of the segments and the checkpoints that there are, sorted."""
-        return sorted(name for name in self._files.names(self.path) if name.startswith((_SEGMENT, _CHECKPOINT)))
+        return sorted(filter(NUMBERED.fullmatch, self._files.names(self.path)))
 
     def open(self, name: str, *, create: bool = False) -> OpenFile:
         """Open a file, or make an empty one."""
@@ -76,11 +80,11 @@ class LogDirectory:
         finally:
             file.close()
 
-    def read(self, name: str) -> bytes:
-        """Return the content of a file."""
+    def read(self, name: str, size: int | None = None) -> bytes:
+        """Return the content of a file, or its first ``size`` bytes."""
         file = self.open(name)
         try:
-            return file.read(0, file.size())
+            return file.read(0, file.size() if size is None else size)
         finally:
             file.close()
 
@@ -96,12 +100,12 @@ class LogDirectory:
         self.sync()
 
     def set_aside(self) -> str:
-        """Rename everything but the lock; return how the names begin now."""
+        """Rename the files of the log, except the lock; return how the names begin now."""
         names = self._files.names(self.path)
-        numbers = [int(name.split("-")[1]) for name in names if name.startswith(_ASIDE)]
+        numbers = [int(found[1]) for found in map(SET_ASIDE.fullmatch, names) if found]
         prefix = f"{_ASIDE}{max(numbers, default=0) + 1}-"
         for name in sorted(names):
-            if name in _SMALL or name.startswith((_SEGMENT, _CHECKPOINT)):
+            if name in _SMALL or NUMBERED.fullmatch(name):
                 self._files.rename(self.path / name, self.path / f"{prefix}{name}")
         self.sync()
         return prefix

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-__all__ = ["FileLock", "Files", "LocalFiles", "OpenFile"]
+__all__ = ["CustomSyncFiles", "FileLock", "Files", "LocalFiles", "OpenFile"]
 
 _log: Final = logging.getLogger("orbit_net.disk")
 
@@ -109,6 +109,8 @@ class Files(Protocol):
 class LocalFiles:
     """The disk of this machine."""
 
+    _sync: Callable[[int], None] | None = None
+
     def make_directory(self, path: Path) -> None:
         """Make one directory."""
         path.mkdir(DIRECTORY)
@@ -124,7 +126,7 @@ class LocalFiles:
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
         """Open a file, or make one."""
         kind = _LocalFile if _HAS_PLACES else _SeekingFile
-        return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE))
+        return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE), self._sync)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file or a directory."""
@@ -140,7 +142,7 @@ class LocalFiles:
             return  # Windows opens no directories; NTFS has names in its journal before it answers
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            (self._sync or os.fsync)(descriptor)
         finally:
             os.close(descriptor)
 
@@ -153,9 +155,17 @@ class LocalFiles:
             lock.release()  # it was removed between the opening and the locking: another may have a new one
 
 
+class CustomSyncFiles(LocalFiles):
+    """The disk of this machine, on which ``sync`` makes the descriptor of a file or a directory durable."""
+
+    def __init__(self, sync: Callable[[int], None]) -> None:
+        self._sync = sync
+
+
 class _LocalFile:
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, sync: Callable[[int], None] | None) -> None:
         self._descriptor = descriptor
+        self._sync = sync
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -183,7 +193,7 @@ class _LocalFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        _DATA_SYNC(self._descriptor)
+        (self._sync or _DATA_SYNC)(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
@@ -192,8 +202,8 @@ class _LocalFile:
 class _SeekingFile(_LocalFile):
     """For Windows, where one thread must not go elsewhere in the file while another reads."""
 
-    def __init__(self, descriptor: int) -> None:
-        super().__init__(descriptor)
+    def __init__(self, descriptor: int, sync: Callable[[int], None] | None) -> None:
+        super().__init__(descriptor, sync)
         self._place = Lock()
 
     def _read(self, size: int, offset: int) -> bytes:

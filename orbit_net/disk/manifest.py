@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 __all__ = ["CheckpointInfo", "Manifest", "SegmentInfo"]
 
 _FORMAT: Final = 1
+"""The manifest's version; 1 in format 2, the first that has a manifest. Later versions must keep the checksum and the
+field ``format`` as they are, so that this one can tell them from damage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +66,16 @@ class Manifest:
         text = data[9:-1]
         if data != b"%08x %s\n" % (zlib.crc32(text), text):
             raise StorageDamaged(f"{path} is damaged: its checksum does not fit")
-        fields: dict[str, Any] = read_json(text)
-        version = fields.pop("format")
-        if version != _FORMAT:
-            raise StorageError(f"{path} has format {version}; this version of orbit_net reads {_FORMAT}")
-        checkpoint = fields.pop("checkpoint")
-        segments = tuple(SegmentInfo(**info) for info in fields.pop("segments"))
-        return cls(segments=segments, checkpoint=checkpoint and CheckpointInfo(**checkpoint), **fields)
+        try:
+            fields: dict[str, Any] = read_json(text)
+            version = fields.pop("format")
+            if version != _FORMAT:
+                raise StorageError(
+                    f"{path} has a newer format: manifest version {version}, and {_FORMAT} is supported. "
+                    "Use the version of orbit_net that wrote it"
+                )
+            checkpoint = fields.pop("checkpoint")
+            segments = tuple(SegmentInfo(**info) for info in fields.pop("segments"))
+            return cls(segments=segments, checkpoint=checkpoint and CheckpointInfo(**checkpoint), **fields)
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise StorageError(f"{path} is not recognised: another version of orbit_net wrote it") from error

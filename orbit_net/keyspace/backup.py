@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace.core.keyspace import Keyspace
+from orbit_net.keyspace.core.snapshot import check_format
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -35,12 +36,17 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def read_backup(path: Path) -> Keyspace:
     """Return the key space that a member has saved into a file.
 
-    Raises :class:`OSError`, and :class:`DecodeError` for a file that is cut, changed, or not of this kind: etcd's own
-    snapshots are databases.
+    Raises :class:`OSError`, and :class:`DecodeError` for a file that is cut, changed, of a newer format, or not of
+    this kind: etcd's own snapshots are databases.
     """
     size = path.stat().st_size - _CHECKSUM
     keyspace = Keyspace()
     with path.open("rb") as file:
+        try:
+            check_format(file.read(_PAGE))  # before the checksum, which another format may compute differently
+        except DecodeError as error:
+            raise DecodeError(f"cannot read {path}: {error}") from error
+        file.seek(0)
         digest = sha256()
 
         def pieces() -> Iterator[bytes]:
@@ -53,7 +59,7 @@ def read_backup(path: Path) -> Keyspace:
         for _ in pieces():
             pass
         if size < 0 or size % _PAGE or file.read() != digest.digest():
-            raise DecodeError(f"{path} is no snapshot of a key space, or was changed: its checksum is wrong")
+            raise DecodeError(f"{path} was cut or changed: its checksum is wrong")
         file.seek(0)
         for _ in keyspace.restore_pieces(pieces()):
             pass

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import signal
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
+from anyio import to_thread
 
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.checks import instance
+from orbit_net.disk.folders import NODE, check_folder
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.extras import install_command
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
@@ -171,6 +174,8 @@ class OrbitNode(Openable):
         return self
 
     async def _open_parts(self) -> None:
+        if self.config.folder is not None:
+            await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
         self._links.open()
         # Before what they count.
         if self._page is None:

@@ -40,7 +40,7 @@ from orbit_net.transactions.core.messages import (
 from orbit_net.transactions.core.participant import ParticipantCore
 from orbit_net.transactions.core.records import Stored, StoredDecisions
 from orbit_net.transactions.core.transaction import Phase
-from orbit_net.transactions.disk import DiskLog, DiskVoteLog
+from orbit_net.transactions.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
 from orbit_net.transactions.grpc_transport import GrpcTransactionMessageSender
 from orbit_net.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
 from orbit_net.transactions.node import TransactionNode
@@ -84,6 +84,8 @@ __all__ = [
     "QueryStatus",
     "Read",
     "ReadableParticipant",
+    "SqliteLog",
+    "SqliteVoteLog",
     "Standing",
     "StateKind",
     "StatusResponse",

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from orbit_net.disk import RecordLog
-from orbit_net.transactions.core.records import Opened
+from orbit_net.deprecation import warn_deprecated
+from orbit_net.disk import LocalFiles, RecordLog
+from orbit_net.disk.folders import TRANSACTION_LOG, check_folder, decoding, names_in
+from orbit_net.disk.migration import Migration, warn_of_unused
+from orbit_net.errors import StorageError
+from orbit_net.transactions.core.records import DecisionRecord, KeptRecord, Opened
 from orbit_net.transactions.encoding import decode_record, encode_record
+from orbit_net.transactions.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
 from orbit_net.transactions.log import MemoryLog, MemoryVoteLog
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
-    from pathlib import Path
     from random import Random
+    from types import UnionType
 
     from orbit_net.disk import Files
-    from orbit_net.transactions.core.records import DecisionRecord, Stored, StoredDecisions, VoteRecord
+    from orbit_net.transactions.core.records import Stored, StoredDecisions, VoteRecord
     from orbit_net.transactions.encoding import AnyRecord
+    from orbit_net.transactions.format1 import Tables
 
-__all__ = ["DiskLog", "DiskVoteLog"]
+__all__ = ["DiskLog", "DiskVoteLog", "SqliteLog", "SqliteVoteLog"]
 
 _PIECE: Final = 64
 """Records of a checkpoint that are encoded at one go: the event loop waits for the interpreter so long, some 0.3 ms."""
@@ -33,6 +41,24 @@ _VOTES_LOST: Final = (
     "Only this directory has the states of its actors, and an older copy lacks what was committed since: with one, "
     "compare it with what the other participants of its last transactions have before anybody uses it"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Kind:
+    """What differs between decision logs and vote logs. ``name`` is that of its folder in a transaction folder."""
+
+    name: str
+    records: UnionType
+    tables: Tables
+    advice: str
+
+    def directory_for(self, database: Path) -> Path:
+        """Return the directory of the log that replaces a database of format 1."""
+        return database.with_name(self.name if database.name == f"{self.name}.db" else f"{database.name}.d")
+
+
+_DECISIONS: Final = _Kind("decisions", DecisionRecord, DECISION_TABLES, _DECISIONS_LOST)
+_VOTES: Final = _Kind("votes", KeptRecord, VOTE_TABLES, _VOTES_LOST)
 
 
 class _Content(Protocol):
@@ -49,20 +75,64 @@ class _DiskRecords:
     blocking = True
 
     def __init__(
-        self, content: _Content, directory: Path | str, advice: str, files: Files | None, random: Random | None
+        self, content: _Content, directory: Path | str, kind: _Kind, files: Files | None, random: Random | None
     ) -> None:
         self.writes = 0
         self._content = content
-        self._log = RecordLog(directory, advice=advice, files=files, random=random)
+        self._kind = kind
+        self._files = files or LocalFiles()
+        self._log = RecordLog(directory, advice=kind.advice, files=self._files, random=random)
+        path = self._log.path
+        # The database of format 1 that this log replaces.
+        self._database = path.with_suffix(".db") if path.name == kind.name else None
         self._lock = Lock()  # a checkpoint has the content behind one batch, not amid two
 
     def _read(self) -> None:
         """Raises :class:`StorageError`, and :class:`StorageDamaged` for what is not as it was written."""
+        check_folder(self._log.path, TRANSACTION_LOG, self._files)
         batches = self._log.load()
-        for piece in self._log.read_checkpoint():
-            self._content.write([decode_record(line) for line in piece.splitlines()])
-        for batch in batches:
-            self._content.write([decode_record(record) for record in batch.records])
+        try:
+            with decoding(self._log.path, TRANSACTION_LOG):
+                for piece in self._log.read_checkpoint():
+                    self._replay(piece.splitlines())
+                for batch in batches:
+                    self._replay(batch.records)
+            self._migrate()
+        except BaseException:
+            self.close()
+            raise
+
+    def _replay(self, lines: Iterable[bytes]) -> None:
+        records = [decode_record(line) for line in lines]
+        if not all(isinstance(record, self._kind.records) for record in records):
+            raise TypeError(f"it is not a log of {self._kind.name}")
+        self._content.write(records)
+
+    def _migrate(self) -> None:
+        """Add the content of the log's database of format 1, or finish a migration that was interrupted."""
+        migration, database = Migration(self._log.path, self._files), self._database
+        if database is None:
+            if migration.started:
+                raise StorageError(f"{self._log.path} has an unfinished migration: open it by the path that started it")
+            return
+
+        def find() -> list[str]:
+            return [name for name in database_files(database) if name in names_in(database.parent, self._files)]
+
+        def read(folder: Path) -> list[AnyRecord]:
+            return read_format1(folder / database.name, self._kind.tables)
+
+        def write(folder: Path) -> None:
+            self._content.write(read(folder))
+            self.checkpoint()
+
+        # Decisions of two logs can be merged. States cannot: the newer ones did not start from the older ones.
+        if self._kind is _VOTES and any(self._content.records()) and not migration.started:
+            if find():
+                warn_of_unused(database, self._log.path)
+            return
+        migration.move(database.parent, find, read)
+        migration.convert(write)
 
     def _write(self, records: Sequence[AnyRecord]) -> None:
         self.writes += 1
@@ -103,11 +173,15 @@ class DiskLog(_DiskRecords):
     ``writes`` counts the batches, each of which waits for the disk once: decisions divided by this is the batching.
     What was acknowledged is read again, or :meth:`load` raises :class:`StorageDamaged` and says what to do. ``files``
     and ``random`` are for simulations.
+
+    If ``directory`` is called ``decisions``, :meth:`load` migrates a ``decisions.db`` of format 1 beside it, and keeps
+    that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files and no log, is
+    refused with :class:`StorageError`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
         self._decisions = MemoryLog(random=random)
-        super().__init__(self._decisions, directory, _DECISIONS_LOST, files, random)
+        super().__init__(self._decisions, directory, _DECISIONS, files, random)
 
     def load(self) -> StoredDecisions:
         """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
@@ -126,11 +200,12 @@ class DiskVoteLog(_DiskRecords):
     """The votes and the states of one node's participants in ``directory``; as :class:`DiskLog` otherwise.
 
     A commit is one record: the new state, the memory of it, and the end of the vote. The states are in memory as well.
+    If ``directory`` is called ``votes``, a ``votes.db`` of format 1 beside it is migrated.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
         self._votes = MemoryVoteLog()
-        super().__init__(self._votes, directory, _VOTES_LOST, files, random)
+        super().__init__(self._votes, directory, _VOTES, files, random)
 
     def load(self) -> Stored:
         """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
@@ -140,3 +215,27 @@ class DiskVoteLog(_DiskRecords):
     def write(self, records: Sequence[VoteRecord]) -> None:
         """Keep what the records say, for good when this returns. Raises :class:`StorageError`."""
         self._write(records)
+
+
+class SqliteLog(DiskLog):
+    """Deprecated: a :class:`DiskLog` that migrates the SQLite file ``path``, if there is one.
+
+    The log is in the directory ``decisions`` for ``decisions.db``, and for any other file in its name plus ``.d``.
+    """
+
+    def __init__(self, path: Path | str) -> None:
+        warn_deprecated("SqliteLog", "DiskLog")
+        super().__init__(_DECISIONS.directory_for(Path(path)))
+        self._database = Path(path)
+
+
+class SqliteVoteLog(DiskVoteLog):
+    """Deprecated: a :class:`DiskVoteLog` that migrates the SQLite file ``path``, if there is one.
+
+    The log is in the directory ``votes`` for ``votes.db``, and for any other file in its name plus ``.d``.
+    """
+
+    def __init__(self, path: Path | str) -> None:
+        warn_deprecated("SqliteVoteLog", "DiskVoteLog")
+        super().__init__(_VOTES.directory_for(Path(path)))
+        self._database = Path(path)

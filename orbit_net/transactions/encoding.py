@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from orbit_net.transactions.core.records import DecisionRecord, KeptRecord
 
-__all__ = ["AnyRecord", "decode_record", "encode_record"]
+__all__ = ["AnyRecord", "actor_from_json", "decode_record", "encode_record"]
 
 AnyRecord: TypeAlias = "DecisionRecord | KeptRecord"
 
@@ -38,16 +38,18 @@ _KEYS: Final[Mapping[str, Callable[[Any], StringKey | Int32Key | Int64Key | NoKe
 _KINDS: Final = {StringKey: "s", Int32Key: "i", Int64Key: "l"}
 
 _RECORDS: Final[Mapping[str, Callable[..., AnyRecord]]] = {
-    "decided": lambda identity, *actors: Decided(_identity(identity), tuple(_actor(*actor) for actor in actors)),
+    "decided": lambda identity, *actors: Decided(
+        _identity(identity), tuple(actor_from_json(*actor) for actor in actors)
+    ),
     "finished": lambda identity: Finished(_identity(identity)),
     "failed": lambda identity, reason: Failed(_identity(identity), reason),
     "opened": Opened,
-    "voted": lambda actor, identity, state: Voted(_actor(*actor), _identity(identity), state),
-    "applied": lambda actor, identity: Applied(_actor(*actor), _identity(identity)),
-    "undone": lambda actor, identity: Undone(_actor(*actor), _identity(identity)),
+    "voted": lambda actor, identity, state: Voted(actor_from_json(*actor), _identity(identity), state),
+    "applied": lambda actor, identity: Applied(actor_from_json(*actor), _identity(identity)),
+    "undone": lambda actor, identity: Undone(actor_from_json(*actor), _identity(identity)),
     "pruned": lambda coordinator, log_id, horizon: Pruned(NodeId.parse(coordinator), log_id, horizon),
-    "kept": lambda actor, state: Kept(_actor(*actor), state),
-    "known": lambda actor, identity: Known(_actor(*actor), _identity(identity)),
+    "kept": lambda actor, state: Kept(actor_from_json(*actor), state),
+    "known": lambda actor, identity: Known(actor_from_json(*actor), _identity(identity)),
 }
 
 
@@ -108,5 +110,6 @@ def _actor_to_json(reference: AddressableReference) -> list[Any]:
     return [reference.addressable_type, _KINDS[type(key)], key.key]
 
 
-def _actor(addressable_type: str, kind: str, value: Any) -> AddressableReference:
+def actor_from_json(addressable_type: str, kind: str, value: Any) -> AddressableReference:
+    """Return the actor of a record: its type, the letter for the kind of its key, and the key."""
     return AddressableReference(addressable_type, _KEYS[kind](value))

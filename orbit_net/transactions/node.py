@@ -5,6 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from anyio import to_thread
+
+from orbit_net.disk.folders import TRANSACTIONS, check_folder
 from orbit_net.openable import close_in_turn, opening
 from orbit_net.server import ServerSettings
 from orbit_net.tasks import Openable, entered_twice
@@ -38,7 +41,7 @@ class TransactionNode(Openable):
     there. ``service`` is for the server of the node, and ``server_settings`` are those that agree with ``transport``,
     or with that of ``pool``. ``transport``, ``pool``, ``balancing``, ``tls`` and ``interceptors`` are the sender's.
     Using it needs ``async with``; enter it before the server listens, so that nobody is answered before the logs are
-    read.
+    read. Logs of format 1 in ``directory`` are migrated then; a folder with unknown files and no logs is refused.
 
     ``security`` says who may speak for a node, and has the ``tls``; with a secret, ``security.service`` is for the
     server as well. Beside a ``pool`` it is for the service alone: the pool needs ``security.tls`` and
@@ -70,6 +73,7 @@ class TransactionNode(Openable):
         security: ClusterSecurity | None = None,
     ) -> None:
         folder = None if directory is None else Path(directory)
+        self._folder = folder if log is None or votes is None else None
         if log is None:
             log = MemoryLog() if folder is None else DiskLog(folder / "decisions")
         if votes is None:
@@ -119,6 +123,8 @@ class TransactionNode(Openable):
             # Each needs those before it as soon as it begins: who is in doubt asks by the sender, and decisions of
             # before the crash are told to participants. So they are left the other way round.
             with opening("a transaction node"):
+                if self._folder is not None:
+                    await to_thread.run_sync(check_folder, self._folder, TRANSACTIONS)
                 for part in (self.sender, self.participants, self.coordinator):
                     await part.open()
         except BaseException:

@@ -537,7 +537,7 @@ def test_a_newer_format_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr("orbit_net.disk.manifest._FORMAT", 2)
     write(tmp_path, BATCHES)
     monkeypatch.undo()
-    with pytest.raises(StorageError, match="has format 2; this version of orbit_net reads 1") as caught:
+    with pytest.raises(StorageError, match="has a newer format: manifest version 2, and 1 is supported") as caught:
         read(tmp_path)
     assert not isinstance(caught.value, StorageDamaged)
 

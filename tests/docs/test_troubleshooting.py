@@ -1,6 +1,7 @@
 """What the page says of errors is what is raised."""
 
 import re
+import zlib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -15,7 +16,7 @@ from orbit_net.health import OrbitHealthService
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
-from orbit_net.raft import GrpcRaftTransport, HeartBeat, RaftConsensus
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, HeartBeat, RaftConsensus
 from orbit_net.server import Server
 from support.certificates import Site
 from support.etcd_server import free_ports
@@ -152,6 +153,26 @@ async def dict_for_message():
         await HealthServiceStub(channel).check({"service": "orbit"}, timeout=HANG)
 
 
+def load_with(name, content):
+    """Load a Raft directory that has one file."""
+    with TemporaryDirectory() as folder:
+        Path(folder, name).write_bytes(content)
+        DurableStorage(folder).load()
+
+
+async def unknown_files():
+    load_with("data.mdb", b"")
+
+
+async def newer_format():
+    text = b'{"format": 2}'
+    load_with("manifest", b"%08x %s\n" % (zlib.crc32(text), text))
+
+
+async def damaged_format_1():
+    load_with("state", b"\xa7RfT")
+
+
 TROUBLES = [
     unopened,
     malformed,
@@ -170,6 +191,9 @@ TROUBLES = [
     port_in_use,
     closed_channel,
     dict_for_message,
+    unknown_files,
+    newer_format,
+    damaged_format_1,
 ]
 
 

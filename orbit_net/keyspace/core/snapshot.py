@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit_net.keyspace.core.versions import Versions
     from orbit_net.proto.mvccpb import KeyValue
 
-__all__ = ["read_parts", "write_parts"]
+__all__ = ["check_format", "read_parts", "write_parts"]
 
 _PIECE: Final = 262_144
 """Bytes of keys and values of a part, about."""
@@ -95,14 +95,34 @@ def read_parts(pieces: Iterator[bytes], versions: Versions, leases: Leases) -> I
     raise DecodeError("the snapshot of a key space is cut, or is none")
 
 
+def check_format(start: bytes) -> None:
+    """Raise :class:`DecodeError` unless a snapshot that starts with these bytes has the format of this version.
+
+    The first part has the two revisions and nothing else. A later format marks itself by a further field there.
+    """
+    frame = start[: _LENGTH + int.from_bytes(start[:_LENGTH], "little")]
+    try:
+        head = _codec.decode(frame[_LENGTH:], SnapshotPart)
+    except DecodeError:
+        head = SnapshotPart()
+    if head.revision < 1:
+        raise DecodeError("the data is not recognised as a snapshot of a key space")
+    if frame != _framed(SnapshotPart(revision=head.revision, compacted=head.compacted)):
+        raise DecodeError("the snapshot of a key space has a newer format: use the version of orbit_net that wrote it")
+
+
 def _unframed(pieces: Iterator[bytes]) -> Iterator[SnapshotPart]:
     waiting = bytearray()
+    checked = False
     for piece in pieces:
         waiting += piece
         while len(waiting) >= _LENGTH:
             end = _LENGTH + int.from_bytes(waiting[:_LENGTH], "little")
             if len(waiting) < end:
                 break
+            if not checked:
+                check_format(bytes(waiting[:end]))
+                checked = True
             yield _codec.decode(bytes(waiting[_LENGTH:end]), SnapshotPart)
             del waiting[:end]
 

@@ -6,19 +6,26 @@ import json
 import logging
 from collections import deque
 from dataclasses import asdict, replace
+from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.disk import RecordLog
-from orbit_net.errors import StorageDamaged
+from orbit_net.deprecation import warn_deprecated
+from orbit_net.disk import LocalFiles, RecordLog
+from orbit_net.disk.directory import LogDirectory
+from orbit_net.disk.files import CustomSyncFiles
+from orbit_net.disk.folders import RAFT, check_folder, decoding
+from orbit_net.disk.migration import Migration, warn_of_unused
+from orbit_net.errors import ConfigurationError, StorageDamaged, StorageError
 from orbit_net.json_text import read_json
 from orbit_net.raft.core.membership import Membership
 from orbit_net.raft.core.messages import Entry, HardState, Snapshot
 from orbit_net.raft.storage.encoding import decode_entries, decode_membership, encode_entries, encode_membership
+from orbit_net.raft.storage.format1 import find_originals, is_format1, read_format1
 from orbit_net.raft.storage.memory import Recovered
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
     from random import Random
 
@@ -32,6 +39,8 @@ _ADVICE: Final = (
     "The other nodes have what it had: start this one with DurableStorage(directory, replace_damaged=True). Do not use "
     "an older copy of the directory: it lacks votes and entries, and others would lose theirs by it"
 )
+_MIGRATED_BATCH: Final = 256
+"""Entries that a migration appends with one sync."""
 
 
 class DurableStorage:
@@ -41,9 +50,13 @@ class DurableStorage:
     :class:`StorageDamaged` and says what to do. The first error of the disk ends the storage: after a failed sync
     nobody knows what the disk holds, so every later call raises :class:`StorageError`.
 
+    A directory of format 1 is migrated by the first :meth:`load`; its files are kept in the subfolder ``format-1``. One
+    with a newer format, or with unknown files and no log, is refused with :class:`StorageError` and left unchanged.
+
     With ``replace_damaged`` a damaged log is put aside (its files stay, as ``damaged-N-…``) and the node begins again:
     it gets everything from the others, and does not count until it has it. A cluster that has lost a majority of its
-    logs at once has lost entries. ``files`` and ``random`` are for simulations.
+    logs at once has lost entries. ``files`` and ``random`` are for simulations. ``sync`` is deprecated: it is called
+    with a file descriptor in place of ``fsync``.
     """
 
     blocking = True
@@ -55,9 +68,17 @@ class DurableStorage:
         replace_damaged: bool = False,
         files: Files | None = None,
         random: Random | None = None,
+        sync: Callable[[int], None] | None = None,
     ) -> None:
+        if sync is not None:
+            warn_deprecated("DurableStorage(sync=)", "files=")
+            if files is not None:
+                raise ConfigurationError("DurableStorage takes sync or files, not both")
+            files = CustomSyncFiles(sync)
         self._replace_damaged = replace_damaged
-        self._log = RecordLog(directory, advice=_ADVICE, files=files, random=random)
+        self._files = files or LocalFiles()
+        self._log = RecordLog(directory, advice=_ADVICE, files=self._files, random=random)
+        self._migration = Migration(self._log.path, self._files)
         self._hard_state = HardState()
         self._places: deque[tuple[int, int]] = deque()  # batches that have entries, and the last index of each
         self._switch = Lock()  # a snapshot of this node's own may be written while others are persisted
@@ -72,13 +93,48 @@ class DurableStorage:
 
     def load(self) -> Recovered:
         """Read everything, cut what a crash has torn, and be ready to append. Raises :class:`StorageError`."""
+        check_folder(self.directory, RAFT, self._files)
+        self._migrate()
         try:
-            return self._load()
-        except StorageDamaged as error:
+            with decoding(self.directory, RAFT):
+                return self._load()
+        except StorageError as error:
             self.close()
-            if not self._replace_damaged:
+            if not (self._replace_damaged and isinstance(error, StorageDamaged)):
                 raise
             return self._begin_again(error)
+
+    def _migrate(self) -> None:
+        """Convert a directory of format 1, or finish a conversion that was interrupted."""
+        path, files = self.directory, self._files
+        try:
+            if not self._migration.started and not is_format1(path, files):
+                for name in sorted({"snapshot", "state"}.intersection(find_originals(path, files))):
+                    warn_of_unused(path / name, path)
+                return
+            # Both formats use the same names for segments, so the originals have to go before the log is opened.
+            directory = LogDirectory(path, files)
+            directory.acquire()  # format 1 has the same lock
+        except (OSError, StorageError) as error:
+            raise StorageError(f"{path}: {error}") from error
+        try:
+            if self._migration.started or is_format1(path, files):  # another process may have had the lock meanwhile
+                self._migration.move(path, partial(find_originals, path, files), partial(read_format1, files=files))
+        finally:
+            directory.release()
+        try:
+            self._log.load()
+            self._migration.convert(self._import)
+        finally:
+            self.close()
+        self._places.clear()
+        self.syncs = 0
+
+    def _import(self, originals: Path) -> None:
+        old = read_format1(originals, self._files)
+        self.persist(old.hard_state, old.snapshot, ())  # replaces whatever an interrupted attempt has written
+        for start in range(0, len(old.entries), _MIGRATED_BATCH):
+            self.persist(None, None, old.entries[start : start + _MIGRATED_BATCH])
 
     def _begin_again(self, damage: StorageDamaged) -> Recovered:
         path = self._log.path / self._log.set_aside()

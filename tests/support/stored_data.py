@@ -1,0 +1,51 @@
+"""The data sets in tests/compat/data, which released versions wrote, and helpers to compare what stores hold."""
+
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+from orbit_net.disk.files import CustomSyncFiles
+from orbit_net.raft import DurableStorage
+from orbit_net.transactions import DiskLog, DiskVoteLog
+
+DATA = Path(__file__).parents[1] / "compat" / "data"
+UNSYNCED = CustomSyncFiles(lambda descriptor: None)
+"""The local disk without waiting for it."""
+
+
+def unpack(name, folder):
+    """Unpack ``data-NAME.tar.gz`` into ``folder``, and return the folder."""
+    with tarfile.open(DATA / f"data-{name}.tar.gz") as archive:
+        for member in archive:
+            if member.isdir():
+                (folder / member.name).mkdir(0o700, parents=True, exist_ok=True)
+            else:
+                (folder / member.name).write_bytes(archive.extractfile(member).read())
+    return folder
+
+
+def contents(folder):
+    """Return the bytes of all files below ``folder`` by their relative paths, except locks."""
+    paths = (path for path in folder.rglob("*") if path.is_file() and path.name != "lock")
+    return {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
+
+
+def read_raft(folder, files=UNSYNCED, **options):
+    """Return the hard state, the snapshot as ``(index, term, membership, data)``, and the entries."""
+    with closing(DurableStorage(folder, files=files, **options)) as storage:
+        stored = storage.load()
+        snapshot = stored.snapshot
+        head = (snapshot.index, snapshot.term, snapshot.membership, b"".join(snapshot.data))
+        return stored.hard_state, head, stored.entries
+
+
+def read_decisions(folder, files=UNSYNCED):
+    """Return the decisions of a transaction folder."""
+    with closing(DiskLog(folder / "decisions", files=files)) as log:
+        return list(log.load().decisions)
+
+
+def read_votes(folder, files=UNSYNCED):
+    """Return the content of the vote log of a transaction folder."""
+    with closing(DiskVoteLog(folder / "votes", files=files)) as log:
+        return log.load()
