@@ -1,0 +1,250 @@
+"""Data that a released version wrote opens whole.
+
+The archives in ``data`` were written by the commits in their names and never change. If a test here fails, a stored
+format has changed: give it a new version and a migration, and add a data set that the new version wrote.
+"""
+
+import runpy
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import astuple
+
+import pytest
+
+from orbit_net.client import Channel
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.keyspace import KeyspaceServer, read_backup
+from orbit_net.keyspace.backup import with_checksum
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
+from orbit_net.node import NodeConfig
+from orbit_net.proto.etcdserverpb import LeaseTimeToLiveRequest, RangeRequest
+from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
+from orbit_net.raft import (
+    DurableStorage,
+    Entry,
+    GrpcRaftTransport,
+    HardState,
+    KeyValueStore,
+    Membership,
+    RaftConfig,
+    RaftConsensus,
+    RaftService,
+    ReplicatedKeyValue,
+)
+from orbit_net.server import Server
+from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
+from orbit_net.transactions.core.records import Decided, Failed, Voted
+from support import stored_logs
+from support.patience import HANG
+from support.settle import until
+from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
+from support.stored_logs import ACTORS, IDS, KEYLESS, NODE, TEXT
+
+pytestmark = pytest.mark.anyio
+
+QUICK = RaftConfig(tick=0.002, heartbeat_interval=0.004, election_timeout=(0.01, 0.02))
+RESEND, ASK = TransactionConfig(resend_initial=0.01), ParticipantConfig(ask_initial=0.01)
+OLD_IDS = [TransactionId(each.id, NODE, each.created_at) for each in IDS]
+
+
+def account(name, kind="Account"):
+    return AddressableReference(kind, StringKey(name))
+
+
+class Balance:
+    """An account whose state is a number."""
+
+    def initial(self, actor):
+        return 100
+
+    def apply(self, state, operation):
+        return state + operation.operation_data
+
+
+@asynccontextmanager
+async def single_member(machine, folder=None):
+    storage = None if folder is None else DurableStorage(folder)
+    async with RaftConsensus(NODE, [NODE], QUICK, state_machine=machine, storage=storage) as raft:
+        await raft.start(GrpcRaftTransport(NODE, {}))
+        await raft.wait_leader(timeout=HANG)
+        yield raft
+
+
+async def connect(stack, resolver, node, hosts):
+    """Serve a transaction node, and let others find it."""
+    server = await stack.enter_async_context(Server([node.service]))
+    [target] = await server.listen("127.0.0.1:0")
+    resolver.add(NodeInfo(node.node_id, "127.0.0.1", int(target.rpartition(":")[2]), NodeCapabilities((hosts,))))
+
+
+# --- Raft ----------------------------------------------------------------------------------------
+
+VALUES = {
+    "18dab76": {f"k{n}": n for n in range(50)},
+    "3c412de": {f"key-{n}": n for n in range(47)} | {"größe": {"list": [1, 2.5, None, True], "text": "€ 😀"}},
+}
+
+
+@pytest.mark.parametrize("release", VALUES)
+async def test_a_key_value_store_has_all_values_and_takes_more(tmp_path, release):
+    folder, expected = unpack(release, tmp_path) / "raft", dict(VALUES[release])
+    for key in ("first start", "second start"):
+        store = KeyValueStore()
+        async with single_member(store, folder) as raft:
+            await ReplicatedKeyValue(raft, store).put(key, 1)
+            expected[key] = 1
+            assert dict(store.values) == expected
+
+
+@pytest.mark.slow
+async def test_a_cluster_of_18dab76_elects_a_leader_and_replicates(tmp_path):
+    folder = unpack("18dab76-crashed", tmp_path) / "cluster"
+    stores = {NodeId(name): KeyValueStore() for name in "abc"}
+    members, addresses = {}, {}
+    async with AsyncExitStack() as stack:
+        for node, store in stores.items():
+            member = RaftConsensus(node, list(stores), state_machine=store, storage=DurableStorage(folder / node.key))
+            members[node] = await stack.enter_async_context(member)
+            server = await stack.enter_async_context(Server([RaftService(member)]))
+            [addresses[node]] = await server.listen("127.0.0.1:0")
+        for node, member in members.items():
+            await member.start(GrpcRaftTransport(node, addresses))
+        expected = {f"k{n}": n for n in range(30)}
+        # Entries after the snapshot are applied only once a new leader has committed an entry of its own.
+        await until(lambda: all(dict(store.values) == expected for store in stores.values()))
+
+
+def test_raft_segments_of_18dab76_after_a_crash(tmp_path):
+    folder = unpack("18dab76-crashed", tmp_path)
+    hard_state, snapshot, entries = read_raft(folder / "segments")
+    assert hard_state == HardState(3, "b")
+    assert snapshot == (18, 1, Membership.of("ac"), b"line\n" + bytes(range(256)))
+    assert entries[:-1] == tuple(Entry(1 + (n > 23), n, b'{"n":%d}' % n, None, 1_000 + n) for n in range(11, 27))
+    joint = Membership(*map(frozenset, ("ab", "d", "ac", "c")), (("a", "host-a:1"), ("d", "host-d:1")))
+    assert entries[-1] == Entry(2, 27, membership=joint)
+    assert read_raft(folder / "installed") == (HardState(2), (7, 2, Membership.of("ab"), b"installed"), ())
+
+
+def test_raft_records_of_3c412de(tmp_path):
+    hard_state, snapshot, entries = read_raft(unpack("3c412de-checkpoints", tmp_path) / "raft")
+    assert hard_state == HardState(2, "b")
+    assert snapshot == (1, 1, Membership.of("ac"), b"".join(stored_logs.STATE))
+    assert entries == (Entry(1, 1), *stored_logs.ENTRIES)
+
+
+# --- transactions --------------------------------------------------------------------------------
+
+
+async def test_transactions_of_18dab76_have_their_balances_and_their_vote_in_doubt(tmp_path):
+    folder = unpack("18dab76", tmp_path) / "tx"
+    for _ in range(2):
+        node = TransactionNode(NODE, StaticNodeResolver([]), directory=folder)
+        node.register("Acc", Balance())
+        async with node:
+            assert [node.state(account(name, "Acc")) for name in ("alice", "bob", "carl")] == [70, 130, 100]
+            assert node.participants.in_doubt == 1
+
+
+def test_transaction_rows_of_18dab76_after_a_crash(tmp_path):
+    folder, ids = unpack("18dab76-crashed", tmp_path) / "tx", OLD_IDS
+    votes = (Voted(account("-7"), ids[4], "5"), Voted(TEXT, ids[4], "4"), Voted(KEYLESS, ids[5], "6"))
+    decisions = [Failed(ids[2], "refused"), Decided(ids[4], (TEXT, account("-7"))), Decided(ids[6], ACTORS)]
+    for _ in range(2):
+        assert read_decisions(folder) == decisions
+        assert read_votes(folder) == Stored({TEXT: "1", KEYLESS: "2"}, votes, ((KEYLESS, ids[1]),), {(NODE, 0): 1_000})
+
+
+async def test_votes_of_18dab76_commit_with_a_decision_and_abort_without(tmp_path):
+    folder, resolver = unpack("18dab76-crashed", tmp_path) / "tx", StaticNodeResolver([])
+    node = TransactionNode(NODE, resolver, directory=folder, config=RESEND, participant_config=ASK)
+    node.register("Account", Balance())
+    async with node, AsyncExitStack() as stack:
+        await connect(stack, resolver, node, "Account")
+        await until(lambda: not node.participants.in_doubt)
+        assert [node.state(actor) for actor in (TEXT, account("-7"), KEYLESS)] == [4, 5, 2]
+
+
+async def test_a_stored_decision_of_3c412de_reaches_the_participant_in_doubt(tmp_path):
+    class Account:
+        def initial(self, actor):
+            return {"balance": 100}
+
+    folder, resolver = unpack("3c412de", tmp_path) / "transactions", StaticNodeResolver([])
+    coordinator, participant = (
+        TransactionNode(NodeId(name), resolver, directory=folder / name, config=RESEND, participant_config=ASK)
+        for name in ("coordinator", "participant")
+    )
+    participant.register("Account", Account())
+
+    def balances():
+        return [participant.state(account(name))["balance"] for name in ("alice", "bob", "carol")]
+
+    async with coordinator, participant, AsyncExitStack() as stack:
+        assert (balances(), participant.participants.in_doubt) == ([75, 125, 100], 1)
+        await connect(stack, resolver, coordinator, "Nothing")
+        await connect(stack, resolver, participant, "Account")
+        await until(lambda: not participant.participants.in_doubt)
+        assert balances() == [75, 125, 107]
+
+
+def test_transaction_checkpoints_of_3c412de(tmp_path):
+    folder = unpack("3c412de-checkpoints", tmp_path) / "tx"
+    with closing(DiskLog(folder / "decisions", files=UNSYNCED)) as log:
+        stored = log.load()
+    assert stored.opened == 2
+    decisions = [Decided(IDS[1], ACTORS), Failed(IDS[2], "no"), Decided(IDS[3], (TEXT,))]
+    assert list(stored.decisions) == decisions
+    # IDs compare equal whatever their log, number and context.
+    assert [astuple(each) for each in stored.decisions] == [astuple(each) for each in decisions]
+    votes = (Voted(KEYLESS, IDS[4], None), Voted(TEXT, IDS[6], "6"))
+    applied = ((TEXT, IDS[1]), (TEXT, IDS[3]))
+    assert read_votes(folder) == Stored({KEYLESS: "1", TEXT: "3"}, votes, applied, {(NODE, 77): 1})
+
+
+# --- the key space and the node ------------------------------------------------------------------
+
+KEYS = {b"app/%02d" % n: b"value %d" % n for n in range(30)}
+KEYS |= {"app/größe".encode(): bytes(range(256)), b"app/empty": b""}
+LEASES = {b"app/01": 1001, b"app/29": 1002}  # in the node's log, one is before its snapshot and one after
+
+
+async def assert_keys(address):
+    async with Channel(address) as channel:
+        found = (await KvStub(channel).range(RangeRequest(key=b"app/", range_end=b"app0"), timeout=HANG)).kvs
+        assert {pair.key: (pair.value, pair.version, pair.lease) for pair in found} == {
+            key: (value, 2, LEASES.get(key, 0)) for key, value in KEYS.items()
+        }
+        for key, lease in LEASES.items():
+            request = LeaseTimeToLiveRequest(id=lease, keys=True)
+            response = await LeaseStub(channel).lease_time_to_live(request, timeout=HANG)
+            assert (response.granted_ttl, response.keys) == (3600, [key])
+
+
+async def test_a_key_space_snapshot_of_3c412de_has_its_keys_and_leases(tmp_path):
+    keyspace = read_backup(unpack("3c412de", tmp_path) / "keys.snapshot")
+    async with (
+        single_member(keyspace) as raft,
+        KeyspaceServer(raft, keyspace, addresses={}) as etcd,
+        Server(etcd.services) as server,
+    ):
+        await assert_keys(*await server.listen("127.0.0.1:0"))
+
+
+@pytest.mark.slow
+async def test_a_node_of_3c412de_starts_with_its_configuration_keys_and_accounts(tmp_path):
+    folder = unpack("3c412de", tmp_path) / "node"
+    config = NodeConfig.load(folder / "node.toml", environment={"ORBIT_NET_NODE_LISTEN": "127.0.0.1:0"})
+    async with runpy.run_path(str(folder / "ledger.py"))["new_node"](config) as node:
+        await node.wait_ready()
+        await assert_keys(node.address)
+        assert node.transactions.state(account("ada")) == 42
+
+
+# --- what is written -----------------------------------------------------------------------------
+
+
+def test_this_version_writes_the_bytes_of_the_newest_data_sets(tmp_path):
+    """Otherwise it has a format that no data set covers, even if it still reads the old ones."""
+    stored_logs.write_logs(tmp_path / "new", UNSYNCED)
+    assert contents(tmp_path / "new") == contents(unpack("3c412de-checkpoints", tmp_path / "released"))
+    backup = unpack("3c412de", tmp_path / "node") / "keys.snapshot"
+    assert b"".join(with_checksum(read_backup(backup).snapshot_pieces())) == backup.read_bytes()
