@@ -163,7 +163,7 @@ BUGS = {
         TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=21
     ),
     "who stood still does not know how it ended": Bug(
-        TransactionCoordinator, "_commit", 'self._give_up(transaction_id, "its time is up")', "return waiter", seed=2
+        TransactionCoordinator, "_commit", 'self._give_up(transaction_id, "its time is up")', "return waiter", seed=62
     ),
     "an answer is lost on its way to the core": Bug(
         TransactionCoordinator,
