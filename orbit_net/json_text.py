@@ -23,11 +23,14 @@ _SPACE: Final = " \t\n\r"
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
 
-def read_json(text: str | bytes) -> Any:
-    """Return the value of a text, which is UTF-8 if it is bytes. Raises :class:`ValueError`, and nothing else."""
+def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
+    """Return the value of a text, which is UTF-8 if it is bytes. Raises :class:`ValueError`, and nothing else.
+
+    ``allow_nan`` accepts ``NaN`` and the infinities, which Raft logs and snapshots of format 1 may contain.
+    """
     text = text if isinstance(text, str) else str(text, "utf-8")
     try:
-        value = _scanned(text)
+        value = _scanned(text, _LENIENT if allow_nan else _DECODER)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     if len(text) > DEPTH:
@@ -35,13 +38,13 @@ def read_json(text: str | bytes) -> Any:
     return value
 
 
-def _scanned(text: str) -> Any:
+def _scanned(text: str, decoder: Any) -> Any:
     # The decoder passes over white space by two regular expressions, which takes as long as a short text itself.
     try:
-        value, end = _DECODER.scan_once(text, 0)
+        value, end = decoder.scan_once(text, 0)
     except StopIteration:  # it begins with white space, or with nothing that is a value
-        return _DECODER.decode(text)
-    return value if end == len(text) or not text[end:].strip(_SPACE) else _DECODER.decode(text)
+        return decoder.decode(text)
+    return value if end == len(text) or not text[end:].strip(_SPACE) else decoder.decode(text)
 
 
 def write_json(value: Any) -> str:
@@ -67,6 +70,7 @@ def _finite(text: str) -> float:
 
 
 _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_refuse, parse_float=_finite)
+_LENIENT: Final[Any] = json.JSONDecoder()
 
 
 def _encoder() -> Callable[[Any, int], Iterable[str]]:

@@ -96,7 +96,7 @@ def encode_command(command: RaftCommand) -> bytes:
 def decode_command(data: bytes) -> RaftCommand:
     """Read a command; raises :class:`DecodeError` for what is not JSON, or a known kind with the wrong fields."""
     try:
-        value = read_json(data)
+        value = read_json(data, allow_nan=True)
     except ValueError as error:
         raise DecodeError(f"{data[:100]!r} is not a command: {error}") from error
     if value == "HeartBeat":

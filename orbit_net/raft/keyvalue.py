@@ -23,6 +23,10 @@ _AT_ONCE: Final = 64
 """Parts of a dictionary that are let go of in one step."""
 
 
+def _read(data: bytes) -> Any:
+    return read_json(data, allow_nan=True)
+
+
 class KeyValueStore:
     """The state machine: strings to JSON values, by the commands ``Put``, ``Delete`` and ``CompareAndSet``."""
 
@@ -51,9 +55,9 @@ class KeyValueStore:
     def restore(self, data: bytes) -> None:
         """Replace all values by those of :meth:`snapshot`, or of the joined :meth:`snapshot_pieces`."""
         try:
-            parts = [read_json(data)]
+            parts = [_read(data)]
         except ValueError:
-            parts = [read_json(line) for line in data.splitlines()]
+            parts = [_read(line) for line in data.splitlines()]
         self.values = type(self.values)()
         for part in parts:
             self.values.update(part)
@@ -69,12 +73,12 @@ class KeyValueStore:
         for piece in pieces:
             *ends, rest = piece.split(b"\n")
             for end in ends:
-                values.update(read_json(b"".join((*begun, end))))
+                values.update(_read(b"".join((*begun, end))))
                 begun = []
             begun.append(rest)
             yield
         if any(begun):
-            values.update(read_json(b"".join(begun)))
+            values.update(_read(b"".join(begun)))
         old, self.values = [part for part in _frozen(self.values) if part], values
         while old:
             del old[-_AT_ONCE:]  # a gigabyte at once takes a third of a second

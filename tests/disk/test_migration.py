@@ -15,7 +15,7 @@ import pytest
 
 from orbit_net.disk import LocalFiles
 from orbit_net.errors import ConfigurationError, StorageDamaged, StorageError
-from orbit_net.raft import DurableStorage, Entry, HardState
+from orbit_net.raft import DurableStorage, Entry, HardState, KeyValueStore, decode_command
 from orbit_net.raft.storage.encoding import encode_entries
 from orbit_net.transactions import DiskLog, SqliteLog, SqliteVoteLog, TransactionId
 from orbit_net.transactions.core.records import Failed, Finished
@@ -65,7 +65,7 @@ def test_two_crashes_in_a_row_lose_nothing(old, tmp_path, part, read, stride):
 
 @STORES
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
 def test_sigkill_at_every_step_loses_nothing(old, tmp_path, part, read):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")
     command = [sys.executable, "-m", "support.crashing_files", read.__name__, old / part, tmp_path / "killed"]
@@ -160,12 +160,25 @@ def test_damaged_raft_originals_are_left_unchanged_even_with_replace_damaged(old
     assert contents(folder) == before
 
 
-def test_a_command_that_would_be_skipped_stops_the_migration(old):
-    """Format 1 could store NaN, which no node decodes any more."""
-    content = encode_entries([Entry(3, 28, b'{"Put":{"key":"k","value":NaN}}')])
+def append_command(folder, command):
+    content = encode_entries([Entry(3, 28, command)])
     head = struct.pack("<4sII", b"\xa7RfT", len(content), zlib.crc32(content, len(content)))
-    (old / "segments/log-000000000005").write_bytes(head + content)
-    with pytest.raises(StorageError, match="entry 28 is not standard JSON"):
+    (folder / "log-000000000005").write_bytes(head + content)
+
+
+def test_infinities_of_format_1_are_applied_and_restored(old):
+    append_command(old / "segments", b'{"Put":{"key":"k","value":-Infinity}}')
+    storage, store, restored = DurableStorage(old / "segments"), KeyValueStore(), KeyValueStore()
+    with closing(storage):
+        store.apply(28, decode_command(storage.load().entries[-1].command))
+    list(restored.restore_pieces(store.snapshot_pieces()))
+    assert dict(restored.values) == {"k": float("-inf")}
+
+
+def test_a_command_that_would_be_skipped_stops_the_migration(old):
+    """Format 1 could store JSON of a depth that no node decodes any more."""
+    append_command(old / "segments", b"[" * 200 + b"]" * 200)
+    with pytest.raises(StorageError, match="entry 28 cannot be read"):
         read_raft(old / "segments")
     assert not kept(old / "segments")
 

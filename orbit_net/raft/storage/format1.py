@@ -139,16 +139,16 @@ def _following(snapshot: Snapshot, entries: list[Entry], folder: Path) -> list[E
 
 
 def _check_command(entry: Entry, folder: Path) -> None:
-    """Refuse a command that format 1 applied and that this version would skip: NaN, an infinity, or deep nesting."""
+    """Refuse a command that format 1 applied and that this version would skip because it is nested too deeply."""
     try:
-        read_json(entry.command)
+        read_json(entry.command, allow_nan=True)
     except ValueError as error:
         try:
             json.loads(entry.command)
         except (ValueError, RecursionError):
             return  # it never had an effect
         raise StorageError(
-            f"cannot migrate {folder} from format 1: the command of entry {entry.index} is not standard JSON "
+            f"cannot migrate {folder} from format 1: the command of entry {entry.index} cannot be read "
             f"({error}). Nothing was changed. With the old release, replace the value and run until the next snapshot"
         ) from error
 
