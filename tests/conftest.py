@@ -22,7 +22,9 @@ settings.load_profile("fixed")
 def pytest_addoption(parser):
     """Add ``--record``."""
     parser.addoption(
-        "--record", action="store_true", help="write the transcripts of Raft, and the picture of the layers, anew"
+        "--record",
+        action="store_true",
+        help="rewrite the Raft transcripts, the generated parts of pages and the API lists",
     )
 
 

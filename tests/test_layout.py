@@ -118,6 +118,7 @@ def test_only_net_opens_sockets():
     assert openers == {"net"}
 
 
+@pytest.mark.slow
 @paths(WRITTEN)
 def test_public_names_are_sorted(path):
     """``__all__`` is a sorted list of names that exist; every package but the root has one."""

@@ -21,7 +21,6 @@ from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import PutRequest, RequestOp, TxnRequest
 from support.patience import HANG
-from support.requirements import missing
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
@@ -45,9 +44,9 @@ def release(tmp_path):
     try:
         archive = subprocess.run(["git", "archive", RELEASE, "orbit_net", SHOP], cwd=ROOT, capture_output=True)
     except FileNotFoundError:
-        missing("git is not installed")
+        pytest.skip("git is not installed")
     if archive.returncode:
-        missing(f"commit {RELEASE} is not in the git history: {archive.stderr.decode().strip()}")
+        pytest.skip(f"commit {RELEASE} is not in the git history: {archive.stderr.decode().strip()}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(tmp_path / RELEASE, filter="data")
     return tmp_path / RELEASE

@@ -182,6 +182,7 @@ def test_zero_and_infinity(value):
                     duration("x", value, zero=zero, endless=endless)
 
 
+@pytest.mark.slow
 @given(st.one_of(st.integers(), st.floats(), st.booleans(), st.text(), st.none(), st.timedeltas()))
 def test_counts_and_numbers(value):
     """A count is an int, a number is finite, and neither is True or a time."""

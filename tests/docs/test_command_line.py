@@ -16,7 +16,7 @@ from orbit_net.cli.application import COMMANDS
 from support.etcd_server import free_ports
 from support.patience import HANG
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "command-line.md").read_text("utf-8")
@@ -47,7 +47,6 @@ def port(tmp_path_factory):
         server.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("command", "printed"), EXAMPLES, ids=[command[:40] for command, _ in EXAMPLES])
 def test_a_command(command, printed, port, capsys, monkeypatch):
     """It prints what the page says, on both streams together."""
@@ -66,7 +65,6 @@ def test_a_measurement(command, port, capsys, monkeypatch, tmp_path):
     assert capsys.readouterr().out.partition("Status\n")[2].split()[0] == "OK"
 
 
-@pytest.mark.slow
 def test_every_command_is_on_the_page():
     """The table names them all."""
     table = PAGE.partition("| command |")[2].partition("\n\n")[0]

@@ -47,6 +47,7 @@ def test_the_table_is_that_of_the_code(request):
     assert TABLE.search(text)[0] == table(written(text)), "run pytest tests/docs/test_log_table.py --record"
 
 
+@pytest.mark.slow
 def test_what_is_bad_has_a_remedy():
     """Whoever reads a WARNING or an ERROR finds what to do about it, in a sentence."""
     advice = written(PAGE.read_text("utf-8"))

@@ -233,6 +233,7 @@ def loggers():
     log.setLevel(level)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OF_THE_DOCUMENT)
 async def test_an_example(name, capsys, loggers):
     """It runs, and prints what stands below it; three dots stand for what differs from run to run."""

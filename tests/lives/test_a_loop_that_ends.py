@@ -157,6 +157,7 @@ def test_its_use_belongs_there_too(name, two_loops):
     first.run(life.aclose())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TOLD)
 def test_the_end_belongs_to_the_loop_of_the_beginning(name, two_loops):
     """Another one cannot wait for what does not run, and says so instead of hanging."""

@@ -92,6 +92,7 @@ def test_a_plain_serve_ends_in_order(program, number, start):
     assert ended(process) == (0, ["restored", "end"], "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
 @pytest.mark.parametrize("handler", ["signal.SIG_IGN", "signal.SIG_DFL", "lambda *_: None"])
 def test_sigterm_drains_whatever_the_handler_of_sigint(program, anyio_backend, handler, start):
