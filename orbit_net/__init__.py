@@ -5,6 +5,6 @@ Start with :class:`orbit_net.client.Channel` and :class:`orbit_net.server.Server
 
 from orbit_net.log_filter import filter_logs
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 filter_logs()
