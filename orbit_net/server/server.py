@@ -213,7 +213,7 @@ class Server(Openable):
 
         By default, signals are watched only if the main task of :func:`asyncio.run`, :func:`anyio.run` or ``trio.run``
         awaits this and the program neither handles nor ignores SIGTERM. They are then SIGTERM, and SIGINT unless the
-        program handles or ignores it.
+        program handles it or has set it to be ignored.
 
         With ``await task_group.start(server.serve, address)`` the start returns the targets that reach it.
         Cancellation only ends the waiting: what listens belongs to the server's block.

@@ -24,6 +24,8 @@ __all__ = ["SignalWatch", "StoppableServer", "check_thread", "serve_until_stoppe
 _log: Final = logging.getLogger("orbit_net.server")
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_STARTED_IGNORING_SIGINT: Final = signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+"""A shell script starts its background jobs that way. It is then not the program's choice."""
 
 
 class StoppableServer(Protocol):
@@ -113,14 +115,16 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     """Return the signals that :meth:`Server.serve` watches when the caller names none.
 
     Only the program's main task watches any: a drain in another task would not end the process. A program that handles
-    or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or if it is ignored, as
-    it is in the background jobs of a shell script.
+    or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or has chosen to
+    ignore it.
     """
     if threading.current_thread() is not threading.main_thread() or not is_main_task():
         return ()
     if _handler_of(signal.SIGTERM) != signal.SIG_DFL:
         return ()
-    return _SIGNALS if is_default_interrupt_handler(_handler_of(signal.SIGINT)) else (signal.SIGTERM,)
+    handler = _handler_of(signal.SIGINT)
+    inherited = _STARTED_IGNORING_SIGINT and handler == signal.SIG_IGN
+    return _SIGNALS if inherited or is_default_interrupt_handler(handler) else (signal.SIGTERM,)
 
 
 _wait_readable: Final[Any] = getattr(anyio, "wait_readable", None) or anyio.wait_socket_readable

@@ -9,11 +9,13 @@ import pytest
 from orbit_net.server import Server
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
+INHERITED = "orbit_net.server.signals._STARTED_IGNORING_SIGINT"
 
 
 @pytest.fixture(autouse=True)
-def default_handlers():
+def default_handlers(monkeypatch):
     """Start from the handlers of a program in a terminal, however pytest was started."""
+    monkeypatch.setattr(INHERITED, False)
     before = signal.signal(signal.SIGINT, signal.default_int_handler), signal.signal(signal.SIGTERM, signal.SIG_DFL)
     yield
     for number, handler in zip(SIGNALS, before, strict=True):
@@ -36,6 +38,12 @@ async def watched():
 
 
 def test_main_task_watches_both(anyio_backend):
+    assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
+
+
+def test_background_job_of_a_script_watches_both(anyio_backend, monkeypatch):
+    monkeypatch.setattr(INHERITED, True)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
 
 
