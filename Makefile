@@ -33,7 +33,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -58,7 +58,7 @@ test-all: .venv/installed ## run all that make test leaves out: slow tests, peer
 	@# Each of these keeps one core busy at most.
 	$(MAKE) -j2 sim-raft sim-tx sim-actors invocations conformance pure demos
 
-slow: .venv/frameworks .venv/integrations node-tools ## run the slow tier, without interop and stress tests
+slow: .venv/frameworks .venv/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(BIN)/pytest -q $(SPREAD) --tier=slow --ignore=tests/interop -m 'not stress'
 
 # Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
@@ -191,6 +191,10 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 .venv/frameworks .venv/integrations:
 	$(PIP) install -q -c constraints.txt -r $<
 	touch $@
+
+# The tests build them too, but a first build takes longer than a test may.
+go-programs:
+	@(cd tests/etcd_go && go build -buildvcs=false -o ../../.venv-go/ ./...) || { $(call without,etcd 3.6 and its client (need Go and its registry)); }
 
 node-tools:
 	@$(MAKE) -s .venv-node/installed 2> /dev/null || { $(call without,the tools on Node.js (need npm and its registry)); }

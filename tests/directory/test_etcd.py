@@ -31,11 +31,11 @@ from orbit_net.proto.etcdserverpb import (
 from orbit_net.proto.etcdserverpb.services import AuthStub
 from orbit_net.testing import virtual_time
 from support.certificates import Site
-from support.etcd_server import FAST, STEADY, etcd, forsake, needs_etcd
+from support.etcd_server import FAST, STEADY, etcd, forsake
 from support.patience import HANG, until_begun
 from support.settle import until
 
-pytestmark = [pytest.mark.anyio, needs_etcd, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("every_etcd")]
 
 
 def info(name, *types, port=1):

@@ -7,18 +7,30 @@ import subprocess
 import tempfile
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 
 import anyio
 import pytest
 
 from orbit_net.directory import EtcdClient, EtcdSettings
 from orbit_net.errors import OrbitError
+from support.go_programs import go_program
 
 BINARY = os.environ.get("ETCD") or shutil.which("etcd")
 
 needs_etcd = pytest.mark.skipif(
     BINARY is None, reason="no etcd here: install it with 'apt-get install etcd-server', or name the binary in $ETCD"
 )
+
+
+@pytest.fixture(params=["installed", "3.6"])
+def every_etcd(request, monkeypatch):
+    """Run a test with the installed etcd, and with that of ``tests/etcd_go``."""
+    if request.param == "3.6":
+        monkeypatch.setattr(f"{__name__}.BINARY", go_program("etcd"))
+    elif BINARY is None:
+        pytest.skip(needs_etcd.kwargs["reason"])
+
 
 FAST = EtcdSettings(lease=2, timeout=10.0, try_timeout=2.0, pause=0.05)
 """A lease of two seconds is the least that etcd gives with its election timeout of these tests: it is to run out."""
@@ -49,14 +61,15 @@ class Etcd:
 
     def __init__(self, folder, name, client_port, peers, extra=()):
         self.endpoint = f"127.0.0.1:{client_port}"
+        self.folder = Path(folder, name)
         self._process = None
-        scheme = "https" if extra else "http"
+        scheme = "https" if any(flag.startswith("--cert-file") for flag in extra) else "http"
         cluster = ",".join(f"{peer}=http://127.0.0.1:{port}" for peer, port in peers.items())
         url, peer = f"{scheme}://{self.endpoint}", f"http://127.0.0.1:{peers[name]}"
         self._command = [
             BINARY,
             f"--name={name}",
-            f"--data-dir={folder}/{name}",
+            f"--data-dir={self.folder}",
             f"--listen-client-urls={url}",
             f"--advertise-client-urls={url}",
             f"--listen-peer-urls={peer}",
