@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 import anyio
 
 from orbit_net.client import CallOptions, Channel
+from orbit_net.directory.etcd.failures import Remedy, remedy_for
 from orbit_net.directory.etcd.settings import EtcdSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, LeaseExpired, OrbitError, OrbitTimeout, RpcError
 from orbit_net.log_gate import LogGate
@@ -40,14 +41,11 @@ if TYPE_CHECKING:
     from orbit_net.proto.mvccpb import KeyValue
     from orbit_net.wire.metadata import MetadataValue
 
-__all__ = ["EtcdClient", "end_of", "first_pair"]
+__all__ = ["EtcdClient", "end_of", "first_pair", "revision_of"]
 
 Answer = TypeVar("Answer")
 
 _log = logging.getLogger("orbit_net.directory")
-
-_LOGGED_OUT: Final = ("invalid auth token", "user name is empty", "auth token is not provided")
-"""What etcd says, under two different statuses, when a token is missing, unknown or has run out."""
 
 
 def end_of(prefix: bytes) -> bytes:
@@ -64,6 +62,11 @@ def first_pair(answer: object) -> KeyValue | None:
     """Return the pair of an answer about one key, or None where that is not there."""
     pairs: list[KeyValue] = getattr(answer, "kvs", [])
     return pairs[0] if pairs else None
+
+
+def revision_of(answer: RangeResponse | TxnResponse) -> int:
+    """Return the revision of the store at the time of a response."""
+    return 0 if answer.header is None else answer.header.revision
 
 
 class EtcdClient(Openable):
@@ -103,7 +106,8 @@ class EtcdClient(Openable):
         """How often the log is told that etcd does not answer, whoever has asked."""
         self._user = user
         self._password = password
-        self._token: str | None = None
+        self._token: str | None = None  # None: log in first; empty: etcd wants no token
+        self._logging_in = anyio.Lock(fast_acquire=True)
         self._current = 0
 
     async def open(self) -> Self:
@@ -166,14 +170,15 @@ class EtcdClient(Openable):
         """Have ``see`` called with the news of all keys under ``prefix`` from ``revision`` on; return why it ended.
 
         An endpoint that says nothing for ``silence`` seconds, though it is asked for its progress, is given up. The
-        next call goes to the next endpoint.
+        next call goes to the next endpoint. Newer versions of etcd report no progress until the watch has reached
+        ``revision``: start at one that exists.
         """
-        channel = self._channels[self._current]
+        channel, token = self._channels[self._current], None
         try:
-            options = await self._options(channel)
+            token = await self._log_in(channel, self.settings.try_timeout)
             # A watch has no end; that it is alive is told by ``silence``. Without the metadata, a member that has lost
             # the others would keep the watch open and silent.
-            metadata = {**dict(options["metadata"] or ()), "hasleader": "true"}
+            metadata = {**_metadata(token), "hasleader": "true"}
             async with WatchStub(channel).watch(metadata=metadata) as stream:
                 create = WatchCreateRequest(key=prefix, range_end=end_of(prefix), start_revision=revision)
                 await stream.send_message(WatchRequest(create_request=create))
@@ -182,7 +187,8 @@ class EtcdClient(Openable):
                     reason = await _receive(stream, see, silence)
         except OrbitError as error:
             reason = error
-        self._failed(channel, reason)
+        self._recover(channel, token, reason)
+        self._move_on(channel, reason)
         return reason
 
     # --- endpoints -------------------------------------------------------------------------------
@@ -198,48 +204,73 @@ class EtcdClient(Openable):
             left = until - anyio.current_time()
             if left <= 0:
                 raise OrbitTimeout(f"no answer in time from {self._names}; the last reason: {last}") from last
-            channel = self._channels[self._current]
+            channel, token = self._channels[self._current], None
             try:
-                options = await self._options(channel)
-                options["timeout"] = min(left, self.settings.try_timeout)
+                token = await self._log_in(channel, min(left, self.settings.try_timeout))
+                options = CallOptions(timeout=min(left, self.settings.try_timeout), metadata=_metadata(token))
                 answer = await question(channel, options)
-            except RpcError as error:
-                if self._token is not None and any(text in (error.message or "") for text in _LOGGED_OUT):
-                    self._token = None
-                elif not error.retryable:
-                    raise
-                last = error
             except OrbitError as error:
-                if not error.retryable:
+                if not self._recover(channel, token, error):
                     raise
                 last = error
             else:
                 self.away.reset()
                 return answer
-            self._failed(channel, last)
             tries += 1
             # After a round and not after each: when one member is down, the next answers at once.
             if tries % len(self._channels) == 0:
                 await anyio.sleep(min(self.settings.pause, max(0.0, until - anyio.current_time())))
 
-    def _failed(self, channel: Channel, reason: OrbitError) -> None:
-        """Turn to the next endpoint, unless another task has done so."""
+    def _recover(self, channel: Channel, token: str | None, error: OrbitError) -> bool:
+        """Prepare the next attempt after a request with ``token`` has failed; return whether to make one."""
+        remedy = remedy_for(error)
+        if remedy is Remedy.REFRESH or (remedy is Remedy.LOG_IN and self._user is not None):
+            if self._token == token:  # else another request has replaced it already
+                self._token = None
+        elif remedy is not Remedy.RETRY:
+            return False
+        self._move_on(channel, error)
+        return True
+
+    def _move_on(self, channel: Channel, reason: OrbitError) -> None:
+        """Switch to the next endpoint, unless another request has done so."""
         if channel is self._channels[self._current]:
             _log.debug("etcd at %s: %s", channel.target, reason)
             self._current = (self._current + 1) % len(self._channels)
 
-    async def _options(self, channel: Channel) -> CallOptions:
-        metadata: dict[str, MetadataValue] = {}
-        options = CallOptions(timeout=self.settings.try_timeout, metadata=metadata)
-        if self._user is not None:
+    async def _log_in(self, channel: Channel, timeout: float) -> str:
+        """Return the token, or an empty one if none is needed. Concurrent requests share one login, which is costly."""
+        if self._user is None:
+            return ""
+        if (token := self._token) is not None:
+            return token
+        deadline = anyio.current_time() + timeout
+        with anyio.move_on_after(timeout) as waiting:
+            await self._logging_in.acquire()
+        if waiting.cancelled_caught:
+            raise OrbitTimeout("timed out waiting for the login of another request")
+        try:
             if self._token is None:
-                request = AuthenticateRequest(name=self._user, password=self._password or "")
-                self._token = (await AuthStub(channel).authenticate(request, **options)).token
-            metadata["token"] = self._token
-        return options
+                self._token = await self._authenticate(channel, deadline - anyio.current_time())
+            return self._token
+        finally:
+            self._logging_in.release()
+
+    async def _authenticate(self, channel: Channel, timeout: float) -> str:
+        request = AuthenticateRequest(name=self._user or "", password=self._password or "")
+        try:
+            return (await AuthStub(channel).authenticate(request, timeout=timeout)).token
+        except RpcError as error:
+            if remedy_for(error) is Remedy.NO_TOKEN:
+                return ""
+            raise
 
     def __repr__(self) -> str:
         return f"<EtcdClient at {self._channels[self._current].target}, {len(self._channels)} endpoints>"
+
+
+def _metadata(token: str) -> dict[str, MetadataValue]:
+    return {"token": token} if token else {}
 
 
 async def _ask_for_progress(stream: ClientStream[WatchRequest, WatchResponse], interval: float) -> None:
