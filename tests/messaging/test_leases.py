@@ -178,7 +178,7 @@ async def test_a_node_that_comes_back_revokes_its_old_lease_first(shelf):
         await members.etcd.start()
         await until(lambda: directory.lease is not None)
         assert old not in store.leases
-        assert {pair.lease for pair in store.keys.values()} <= set(store.leases)
+        assert {pair.lease for key, pair in store.keys.items() if not key.endswith(b"/fence")} <= set(store.leases)
         assert await ref.invoke("write", "b") == 2
 
 

@@ -7,6 +7,7 @@ Serve it by a :class:`~orbit_net.testing.MemoryNetwork`, or whatever else brings
 """
 
 from contextlib import contextmanager
+from copy import deepcopy
 
 import anyio
 
@@ -166,6 +167,14 @@ class EtcdDouble(Openable):
                 yield
             finally:
                 self._lives.discard(life)
+
+    def backup(self):
+        """Return a copy of what it holds, for :meth:`restore`."""
+        return deepcopy({name: getattr(self.store, name) for name in ("revision", "keys", "leases", "history")})
+
+    def restore(self, backup):
+        """Replace what a killed process holds."""
+        vars(self.store).update(deepcopy(backup))
 
     def kill(self):
         """Kill the process: connections break, and no lease runs out while nobody counts. Does not wait."""

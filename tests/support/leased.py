@@ -7,7 +7,7 @@ import anyio
 
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
-from orbit_net.directory.etcd import membership
+from orbit_net.directory.etcd import membership, ownership
 from orbit_net.errors import OrbitError
 from orbit_net.messaging import ActorNode, LinkSettings, current_invocation
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
@@ -148,7 +148,8 @@ async def leased(actor, leases, **options):
         wires = MemoryNetwork(tasks)
         wires.serve("etcd:1", etcd.serve_stream)
         members = Members(etcd, wires)
-        stack.enter_context(patch.object(membership, "time", members))
+        for module in (membership, ownership):
+            stack.enter_context(patch.object(module, "time", members))
         for name, lease in leases.items():
             await stack.enter_async_context(members.member(name, actor, lease=lease, **options))
         yield members

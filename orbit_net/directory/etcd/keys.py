@@ -2,6 +2,7 @@
 
 <prefix>/<namespace>/nodes/<key>              a NodeInfoProto; lives as long as the node's lease
 <prefix>/<namespace>/actors/<type>/<kind><key>  the owner's id as text; lives as long as the owner's lease
+<prefix>/<namespace>/fence                    the offset of fencing tokens, in decimal
 """
 
 from __future__ import annotations
@@ -38,10 +39,12 @@ if TYPE_CHECKING:
     from orbit_net.model import Key
     from orbit_net.proto.mvccpb import KeyValue
 
-__all__ = ["Keys", "Member", "decode_owner", "place", "read_member", "release", "write_member"]
+__all__ = ["Keys", "Member", "decode_owner", "place", "read_claim", "read_member", "release", "write_member"]
 
 _LONGEST_OWNER: Final = 4_096
 """Bytes of the name of a node."""
+_ADDS_OFFSET: Final = b"\xc0\x3e\x01"
+"""Ends the record of a node that adds the offset to its fencing tokens: field 1000, which older nodes skip."""
 _EQUAL: Final = CompareCompareResult.EQUAL
 
 
@@ -52,6 +55,7 @@ class Member:
     info: NodeInfo
     lease: int
     revision: int
+    adds_offset: bool = True
 
 
 class Keys:
@@ -62,6 +66,7 @@ class Keys:
         self.root = f"{prefix}/{quote(namespace, safe='')}/".encode()
         self.nodes = self.root + b"nodes/"
         self.actors = self.root + b"actors/"
+        self.fence = self.root + b"fence"
 
     def node(self, node_id: NodeId) -> bytes:
         """Return the key of a node."""
@@ -117,7 +122,7 @@ def _key_text(key: Key) -> str:
 
 def read_member(pair: KeyValue) -> Member:
     """Return the node that is registered; raises :class:`DecodeError` for a value that is none."""
-    return Member(decode_node(pair.value), pair.lease, pair.mod_revision)
+    return Member(decode_node(pair.value), pair.lease, pair.mod_revision, pair.value.endswith(_ADDS_OFFSET))
 
 
 def decode_owner(value: bytes) -> NodeId | None:
@@ -136,7 +141,7 @@ def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnReq
     # A key that was written without a lease has lease 0 as well, and is somebody's all the same.
     if not held:
         compare = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=key, create_revision=0)
-    put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info), lease=lease))
+    put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info) + _ADDS_OFFSET, lease=lease))
     return TxnRequest(compare=[compare], success=[put], failure=[_read(key)])
 
 
@@ -149,6 +154,16 @@ def place(actor: bytes, node: bytes, member: Member) -> TxnRequest:
     there = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=node, mod_revision=member.revision)
     put = RequestOp(request_put=PutRequest(key=actor, value=str(member.info.id).encode(), lease=member.lease))
     return TxnRequest(compare=[free, there], success=[put], failure=[_read(actor), _read(node)])
+
+
+def read_claim(actor: bytes, fence: bytes, *, offset: int | None = None, revision: int = 0) -> TxnRequest:
+    """Read an actor's key and the offset atomically. First store ``offset``, if the key still has ``revision``."""
+    reads = [_read(actor), _read(fence)]
+    if offset is None:
+        return TxnRequest(success=reads)
+    same = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=fence, mod_revision=revision)
+    put = RequestOp(request_put=PutRequest(key=fence, value=b"%d" % offset))
+    return TxnRequest(compare=[same], success=[put, *reads], failure=reads)
 
 
 def release(actor: bytes, revision: int) -> TxnRequest:

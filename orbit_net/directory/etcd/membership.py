@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net.directory.etcd.client import first_pair
+from orbit_net.directory.etcd.client import first_pair, revision_of
 from orbit_net.directory.etcd.keys import Member, write_member
 from orbit_net.directory.etcd.wall_clock import WallClock
 from orbit_net.directory.incarnation import Incarnation
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from orbit_net.directory.etcd.client import EtcdClient
     from orbit_net.model import NodeCapabilities, NodeInfo
-    from orbit_net.proto.etcdserverpb import TxnResponse
 
 __all__ = ["Membership"]
 
@@ -98,7 +97,7 @@ class Membership:
                 self._old.discard(lease)
                 self.incarnation, self._renewed = Incarnation(lease, self._safe(asked)), day
                 self._announced = node.status
-                self._written(Member(node, lease, _revision(answer) if found is None else found.mod_revision))
+                self._written(Member(node, lease, revision_of(answer) if found is None else found.mod_revision))
                 await self._free(held)
                 return
             if holder and not take_over:
@@ -246,7 +245,7 @@ class Membership:
         answer = await self._client.transact(write_member(self._key, node, lease, held=lease))
         if answer.succeeded:
             self._announced = node.status
-            self._written(Member(node, lease, _revision(answer)))
+            self._written(Member(node, lease, revision_of(answer)))
 
     async def leave(self) -> None:
         """Revoke the lease, which frees everything that stands under it. After a cancellation it can be asked again."""
@@ -255,7 +254,3 @@ class Membership:
             await self._revoke_old()
         except OrbitError as error:
             _log.warning("the lease was not revoked and will run out: %s", error)
-
-
-def _revision(answer: TxnResponse) -> int:
-    return 0 if answer.header is None else answer.header.revision

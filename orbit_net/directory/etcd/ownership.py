@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.directory.etcd.client import first_pair
-from orbit_net.directory.etcd.keys import decode_owner, place, release
+from orbit_net.directory.etcd.client import first_pair, revision_of
+from orbit_net.directory.etcd.fencing import decode_offset, raised_offset
+from orbit_net.directory.etcd.keys import decode_owner, place, read_claim, release
 from orbit_net.directory.incarnation import ActorClaim
 from orbit_net.directory.placement import can_host, choose
 from orbit_net.errors import AddressableNotFound, RpcError
-from orbit_net.proto.mvccpb import EventEventType
+from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.recent import Recent
 from orbit_net.status import Status
 
@@ -23,7 +26,8 @@ if TYPE_CHECKING:
     from orbit_net.directory.incarnation import Incarnation
     from orbit_net.directory.placement import Placement
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.proto.mvccpb import Event, KeyValue
+    from orbit_net.proto.etcdserverpb import TxnResponse
+    from orbit_net.proto.mvccpb import Event
 
 __all__ = ["Ownership"]
 
@@ -58,6 +62,7 @@ class Ownership:
         self._owners: Recent[AddressableReference, tuple[NodeId, int]] = Recent(most)
         self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # those of which it is not known that they have happened
+        self._level = 0  # the highest level of fencing tokens that was read
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -128,6 +133,11 @@ class Ownership:
         try:
             answer = await self._client.transact(place(actor, node, member))
         except RpcError as error:
+            if error.status is Status.RESOURCE_EXHAUSTED:
+                # Under the alarm NOSPACE etcd rejects every transaction that might write, but it still serves reads.
+                found = self._owner_in(first_pair(await self._client.range(actor)), reference)
+                if found is not None:
+                    return found
             if error.status is not Status.NOT_FOUND:
                 raise
             members.gone(member)  # its lease has run out, and the watch will say so
@@ -171,24 +181,64 @@ class Ownership:
         # can only be a new one.
         if reference in self._releases:
             await self.release(reference, incarnation)
-        pair = first_pair(await self._client.range(self._keys.actor(reference)))
+        pair, offset = await self._read_claim(self._keys.actor(reference))
         if pair is None or pair.lease != incarnation.lease:
             return None
         self._claims[reference] = pair.mod_revision
-        return ActorClaim(incarnation, pair.mod_revision)
+        return ActorClaim(incarnation, offset + pair.mod_revision)
+
+    async def _read_claim(self, actor: bytes) -> tuple[KeyValue | None, int]:
+        """Return an actor's key and the offset of its fencing token, which is raised first if it is too low.
+
+        One transaction reads both: a former owner must not combine its old key with a newer offset.
+        """
+        seen, fence = self._level, self._keys.fence
+        pair, stored, revision = _unpacked(await self._client.transact(read_claim(actor, fence)))
+        if pair is None:
+            return None, 0
+        offset = decode_offset(stored.value)
+        raised = raised_offset(offset, revision, seen=seen, now=time.time())
+        # Nodes of 0.1.0 add no offset. While one is registered, the tokens of the others must not overtake its own.
+        in_use = offset or seen or all(member.adds_offset for member in self._members)
+        if raised is not None and in_use:
+            request = read_claim(actor, fence, offset=raised, revision=stored.mod_revision)
+            pair, stored, revision = _unpacked(await self._client.transact(request))
+            offset = decode_offset(stored.value)
+        if offset:
+            self._level = max(self._level, offset + revision)
+        return pair, offset
+
+    async def claims_are_lost(self) -> bool:
+        """Return whether the directory lacks a claim of this node, as it does when it was restored from a backup.
+
+        A backup lacks the end of the history, so it is enough to check the newest claim.
+        """
+        held = [(revision, one) for one, revision in self._claims.items() if one not in self._releases]
+        if not held:
+            return False
+        revision, reference = max(held, key=itemgetter(0))
+        pair = first_pair(await self._client.range(self._keys.actor(reference)))
+        still_held = self._claims.get(reference) == revision and reference not in self._releases
+        return still_held and (pair is None or pair.mod_revision != revision)
 
     async def release(self, reference: AddressableReference, incarnation: Incarnation) -> None:
         """Free an actor that this node owns."""
         self._owners.pop(reference, None)
         if reference not in self._claims and await self.claim(reference, incarnation) is None:
             return
-        fence = self._releases[reference] = self._claims[reference]
-        await self._client.transact(release(self._keys.actor(reference), fence))
+        revision = self._releases[reference] = self._claims[reference]
+        await self._client.transact(release(self._keys.actor(reference), revision))
         for known in (self._claims, self._releases):
-            if known.get(reference) == fence:
+            if known.get(reference) == revision:
                 del known[reference]
 
     def renounce(self) -> None:
         """Forget all claims: the incarnation that they belong to has ended."""
         self._claims.clear()
         self._releases.clear()
+
+
+def _unpacked(answer: TxnResponse) -> tuple[KeyValue | None, KeyValue, int]:
+    """Return the actor's key, the offset's key (an empty one if it is missing) and the revision of a read_claim."""
+    pair, stored = (first_pair(response.response_range) for response in answer.responses[-2:])
+    return pair, stored or KeyValue(), revision_of(answer)

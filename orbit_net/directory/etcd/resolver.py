@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Self
 import anyio
 
 from orbit_net.context import detached
-from orbit_net.directory.etcd.client import EtcdClient, end_of, first_pair
+from orbit_net.directory.etcd.client import EtcdClient, end_of, first_pair, revision_of
 from orbit_net.directory.etcd.complaints import Complaints
 from orbit_net.directory.etcd.keys import Keys
 from orbit_net.directory.etcd.membership import Membership
@@ -113,7 +113,7 @@ class EtcdNodeResolver(Openable):
             await self.aclose()
             raise
         with detached():
-            self._tasks.start_soon(self._follow, revision + 1)
+            self._tasks.start_soon(self._follow, revision)
         return self
 
     async def aclose(self) -> None:
@@ -199,16 +199,19 @@ class EtcdNodeResolver(Openable):
 
     async def _sync(self) -> int:
         """Read all members anew and forget the owners; return the revision that this is true at."""
+        earlier = list(self._members)
         answer = await self._client.range(self._keys.nodes, end_of(self._keys.nodes))
         self.syncs += 1
-        revision = answer.header.revision if answer.header is not None else 0
+        revision = revision_of(answer)
         self._ownership.clear()
-        self._members.read(answer.kvs, revision)
+        self._members.read(answer.kvs, revision, earlier)
         return revision
 
     async def _follow(self, revision: int) -> None:
         """Watch for ever; each time the watch ends, read anew, for what was missed is not told again."""
         while True:
+            # From the revision that was read, not the next: newer versions of etcd report no progress before a watch
+            # has reached its first revision. Seeing the last change again does no harm.
             reason = await self._client.watch(
                 self._keys.root, revision, self._see, silence=max(2.0, self.settings.lease)
             )
@@ -216,7 +219,9 @@ class EtcdNodeResolver(Openable):
             while True:
                 await anyio.sleep(self.settings.pause)
                 try:
-                    revision = await self._sync() + 1
+                    revision = await self._sync()
+                    if self._membership is not None and await self._ownership.claims_are_lost():
+                        self._membership.lost("the directory lacks its claims, as after a restore from a backup")
                     break
                 except OrbitError as error:
                     text = "changes in the directory are not heard of, and etcd is asked again: %s"

@@ -64,13 +64,13 @@ class Roster:
         self._complaints.tell(pair, "node", reason)
         return None
 
-    def see(self, pair: KeyValue) -> None:
-        """Take a key with its value."""
+    def see(self, pair: KeyValue, outdated: Member | None = None) -> None:
+        """Take a key with its value, if it is newer than what is known, or if that is the member ``outdated``."""
         member = self.read_member(pair)
         if member is None:
             return
         before = self._known.get(member.info.id)
-        if before is not None and before.revision >= member.revision:
+        if before is not None and (before == member or (before is not outdated and before.revision >= member.revision)):
             return
         self._known[member.info.id] = member
         self.types.update(member.info.capabilities.addressable_types)
@@ -94,10 +94,17 @@ class Roster:
             del self._known[member.info.id]
             self._changed(member, NodeStatus.STOPPED)
 
-    def read(self, pairs: Collection[KeyValue], revision: int) -> None:
-        """Take all keys that there are at a revision."""
+    def read(self, pairs: Collection[KeyValue], revision: int, earlier: Collection[Member]) -> None:
+        """Take all keys that there are at a revision.
+
+        ``earlier`` are the members that were known before the read was sent. The read replaces them whatever their
+        revisions, which are higher than its own if the directory was restored from a backup.
+        """
+        outdated = {self._keys.node(member.info.id): member for member in earlier}
         for pair in pairs:
-            self.see(pair)
-        there = {self._keys.node_id(pair.key) for pair in pairs}
-        for member in [one for one in self if one.info.id not in there and one.revision <= revision]:
-            self.gone(member)
+            self.see(pair, outdated.get(pair.key))
+        there = {pair.key for pair in pairs}
+        for member in list(self):
+            key = self._keys.node(member.info.id)
+            if key not in there and (member.revision <= revision or member is outdated.get(key)):
+                self.gone(member)

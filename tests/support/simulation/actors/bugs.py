@@ -52,9 +52,7 @@ BUGS = {
         Membership, "register", "await self._free(held)", "pass", seed=5
     ),
     # --- fences and claims
-    "the fence is that of the node": Bug(
-        Ownership, "claim", "ActorClaim(incarnation, pair.mod_revision)", "ActorClaim(incarnation, incarnation.lease)"
-    ),
+    "the fence is that of the node": Bug(Ownership, "claim", "offset + pair.mod_revision", "incarnation.lease"),
     "an actor given to an earlier life is run": Bug(
         Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=4
     ),
@@ -83,7 +81,7 @@ BUGS = {
     "a method that may have run is asked again": Bug(
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
     ),
-    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=3),
+    "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=8),
     "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:"),
     "a repeated invocation is called not carried out": Bug(
         Invoker, "invoke", "may_have_run = may_have_run or pending.may_have_run", "pass"
