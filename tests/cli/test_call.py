@@ -152,7 +152,6 @@ def test_unknown_fields_are_left_out_on_demand(call):
     assert status == 0
 
 
-@pytest.mark.slow
 def test_descriptors_from_files(call, protoset):
     """``--protoset`` and ``--proto`` take the place of reflection."""
     for options in (["--protoset", str(protoset)], ["--proto", "library.proto", "-I", str(LIBRARY_PROTO.parent)]):
@@ -262,7 +261,6 @@ def certificates(tmp_path_factory):
     return folder
 
 
-@pytest.mark.slow
 def test_tls(protoset, certificates, capsys):
     """The options are those of grpcurl; what is wrong with a handshake is said."""
     ca, certificate, key = (str(certificates / name) for name in ("ca.crt", "server.crt", "server.key"))

@@ -22,7 +22,10 @@ ETCD = pytest.mark.skipif(BINARY is None, reason="no etcd here: install it with 
 
 def clusters(count):
     """Run a test with a cluster of ours, and with one of etcd."""
-    kinds = [pytest.param((members, count), id="ours"), pytest.param((etcd, count), id="etcd", marks=ETCD)]
+    kinds = [
+        pytest.param((members, count), id="ours"),
+        pytest.param((etcd, count), id="etcd", marks=[ETCD, pytest.mark.slow]),
+    ]
     return pytest.mark.parametrize("cluster", kinds, indirect=True)
 
 
@@ -70,6 +73,22 @@ def orbit_net(capsysbinary, monkeypatch):
     return run
 
 
+@pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
+def test_commands_print_keys_and_values(cluster, orbit_net):
+    [endpoint] = cluster
+    results = [orbit_net("kv", name, endpoint, *rest, given=given) for (name, *rest), given in PROGRAM]
+    assert {(status, errors) for status, _, errors in results} == {(0, "")}
+    assert [" ".join(printed.split()) for _, printed, _ in results] == [
+        *("OK", "OK", "OK a from standard input", "OK", "OK", "OK"),
+        *("a 1", "", "a 1 ab 2", "b 3", "a ab", "1"),
+        *("SUCCESS OK a 2 3", "FAILURE 2 b 3", "0", "1"),
+    ]
+    orbit_net("kv", "put", endpoint, "k", "v")
+    [pair] = json.loads(orbit_net("kv", "get", endpoint, "k", "--json")[1])["kvs"]
+    assert (pair["key"], pair["value"], pair["version"]) == ("aw==", "dg==", 1)
+    assert [one["name"] for one in json.loads(orbit_net("members", "list", endpoint, "--json")[1])["members"]] == ["m0"]
+
+
 @pytest.mark.slow
 @needs_etcdctl
 @clusters(1)
@@ -94,7 +113,6 @@ def test_both_commands_print_the_same(cluster, orbit_net):
     assert listed["members"] == json.loads(etcdctl(endpoint, "member", "list", "-w", "json")[1])["members"]
 
 
-@pytest.mark.slow
 @clusters(3)
 def test_any_member_will_do(cluster, orbit_net, tmp_path):
     """The leader is found, and a member that is away is passed over."""
@@ -115,7 +133,6 @@ def test_any_member_will_do(cluster, orbit_net, tmp_path):
     assert saved.stat().st_size % 512 == 32
 
 
-@pytest.mark.slow
 def test_members_come_and_go(orbit_net):
     """A node that runs is added by its address, and taken out by its name."""
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members(2, newcomers=1)) as servers:

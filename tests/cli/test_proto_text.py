@@ -6,9 +6,6 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from orbit_net.cli.schema import Schema, proto_text
 from orbit_net.cli.schema.files import DescriptorFiles, read_protos
 
-pytestmark = pytest.mark.slow
-
-
 PROTO2 = r"""syntax = "proto2";
 package odd;
 import "google/protobuf/descriptor.proto";
@@ -96,6 +93,7 @@ async def test_protoc_reads_it_again(text, tmp_path):
     assert ordered(after) == ordered(before)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_comments(tmp_path):
     """They stand above what they are about, in lines of their own."""

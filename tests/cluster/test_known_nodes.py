@@ -88,7 +88,6 @@ def certified(directory, authority, name, hosts=()):
     return files, ClusterSecurity(tls=files.config())
 
 
-@pytest.mark.slow
 async def test_a_web_shop_is_no_node(tmp_path):
     """Its certificate is of the same authority: it invokes actors, and is neither believed nor served as a node."""
     authority = Authority()

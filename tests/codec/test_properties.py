@@ -94,7 +94,6 @@ def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
     assert back.nanos == nanos - int(math.fmod(nanos, 1000))
 
 
-@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.timedeltas())
 def test_timedeltas(span):

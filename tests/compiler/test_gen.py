@@ -52,7 +52,6 @@ def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.Captu
     assert not missing.exists()
 
 
-@pytest.mark.slow
 def test_errors_of_protoc(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A file that protoc refuses ends in protoc's words and status 1, and nothing is written."""
     broken = tmp_path / "broken.proto"

@@ -214,7 +214,6 @@ def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
     assert imported("a.services").SStub.__doc__ == "four\\x0c"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [

@@ -10,9 +10,6 @@ import pytest
 
 from orbit_net.cli import main
 
-pytestmark = pytest.mark.slow
-
-
 Complain = Callable[..., list[str]]
 
 
@@ -34,6 +31,7 @@ def complain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
@@ -56,6 +54,7 @@ def test_our_own(complain: Complain, text: str, complaint: str) -> None:
     assert line.startswith(f"a.proto:{complaint}")
 
 
+@pytest.mark.slow
 def test_all_of_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What cannot be encoded is told of every field, not of the first."""
     text = 'syntax = "proto2";\nmessage M {\n  required int32 a = 1;\n  optional group B = 2 {}\n  required M m = 3;\n}'
@@ -68,6 +67,7 @@ def test_all_of_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
     ]
 
 
+@pytest.mark.slow
 def test_a_clash_with_what_is_imported(complain: Complain) -> None:
     """So is a message whose name the generated module needs."""
     assert complain(a="package a;\nmessage  Self {}") == [
@@ -92,6 +92,7 @@ def test_a_missing_import(complain: Complain) -> None:
     assert complain(a='import "b/c.proto";\nmessage M { b.C c = 1; map<int32, b.C> d = 2; }') == [complaint]
 
 
+@pytest.mark.slow
 def test_without_the_protos_of_google(complain: Complain, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where they are not installed, the line says what has them."""
 
@@ -103,6 +104,7 @@ def test_without_the_protos_of_google(complain: Complain, monkeypatch: pytest.Mo
     assert complain(a='import "google/type/money.proto";') == [f"a.proto:2:1: {complaint}"]
 
 
+@pytest.mark.slow
 def test_an_import_from_another_root(complain: Complain) -> None:
     """If the file is there, the option is told with which it is found."""
     protos = {"protos__acme__a": 'import "acme/b.proto"; message M { B b = 1; }', "protos__acme__b": "message B {}"}
@@ -110,12 +112,14 @@ def test_an_import_from_another_root(complain: Complain) -> None:
     assert complain(**protos) == [complaint]
 
 
+@pytest.mark.slow
 def test_a_mistake_in_an_import(complain: Complain) -> None:
     """It is told where it is, and not where it is imported, nor of what is imported from there."""
     protos = {"a": 'import "b.proto"; message M { B b = 1; }', "b": 'import "c.proto"; message B { C c = 1; }'}
     assert complain(**protos, c="message C { int32 = 1; }") == ["c.proto:2:19: Expected field name."]
 
 
+@pytest.mark.slow
 def test_a_circle_of_imports(complain: Complain) -> None:
     """It is told once."""
     [line] = complain(a='import "b.proto";', b='import "a.proto";')

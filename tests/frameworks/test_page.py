@@ -18,7 +18,7 @@ from orbit_net.health import OrbitHealthService
 from support.etcd_server import free_ports
 from support.patience import HANG
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 PAGE = (Path(__file__).parents[2] / "docs" / "frameworks.md").read_text("utf-8")
 PROGRAMS = re.findall(r"^```py\n# app\.py\n(.*?)^```\n\n```sh\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)

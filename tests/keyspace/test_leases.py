@@ -14,7 +14,7 @@ from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
 from orbit_net.testing import virtual_time
 from support.keyspace_cluster import keyspace_cluster
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 async def come(condition):
@@ -71,6 +71,7 @@ async def test_a_lease_runs_out_with_its_keys():
         assert store.count(b"", None) == 0
 
 
+@pytest.mark.slow
 async def test_a_new_leader_gives_every_lease_its_whole_time():
     """It cannot know how much was left. And who leads again does not go by what it knew before."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
@@ -88,6 +89,7 @@ async def test_a_new_leader_gives_every_lease_its_whole_time():
         assert await ended(cluster, 2) - renewed >= 20.0
 
 
+@pytest.mark.slow
 async def test_many_leases_run_out_together():
     """All of them end, and the node goes on to answer meanwhile."""
     async with keyspace_cluster() as cluster, virtual_time():
@@ -98,6 +100,7 @@ async def test_many_leases_run_out_together():
         await come(lambda: not cluster["a"].keyspace.leases.seconds)
 
 
+@pytest.mark.slow
 async def test_a_leader_without_a_majority_ends_nothing():
     """It prolongs nothing either; when the others are back, leases that have run out meanwhile do end."""
     async with keyspace_cluster("abc") as cluster, virtual_time():

@@ -125,7 +125,6 @@ async def test_requests_wait_for_the_next_leader():
         await until(lambda: {cluster[name].keyspace.revision for name in "bc"} == {5})
 
 
-@pytest.mark.slow
 async def test_limits():
     """What is too large, too much or too full is refused before it is in the log; deleting goes on."""
     config = KeyspaceConfig(max_size=3_000)

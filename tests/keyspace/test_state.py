@@ -26,7 +26,6 @@ from support.etcd_requests import Requests, told
 KEY = st.binary(min_size=1, max_size=2)
 
 
-@pytest.mark.slow
 @given(keys=st.lists(KEY, max_size=60), gone=st.sets(st.integers(0, 59)), start=KEY, end=st.none() | KEY)
 def test_sorted_keys(keys, gone, start, end):
     """They are a sorted set, however many blocks it takes."""
@@ -119,7 +118,6 @@ def restored(pieces, size=None):
     return keyspace
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_snapshot_is_of_one_moment(seed):
     """What is applied while it is drawn is not in it; history and leases are, and both go on alike."""

@@ -98,7 +98,6 @@ async def test_filters_and_the_keys_as_they_were():
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {1, 2}
 
 
-@pytest.mark.slow
 async def test_progress_promises_that_nothing_earlier_comes():
     """Whatever is told after it is later than it says; who has asked for it hears it without asking."""
     config = KeyspaceConfig(progress_interval=100.0)
@@ -129,7 +128,6 @@ async def test_progress_promises_that_nothing_earlier_comes():
             assert (2_502, b"x") in keys(await stream.recv_message())
 
 
-@pytest.mark.slow
 async def test_a_watcher_that_does_not_listen_is_told_that_it_is_too_late():
     """It costs no memory; when the history has gone on without it, its watch is closed with the revision to read at."""
     config = KeyspaceConfig(history=100)

@@ -267,7 +267,6 @@ async def test_a_call_that_waits_for_itself_is_refused_at_once():
         assert await node.ref("Pair", "a").invoke("call", []) == "end"
 
 
-@pytest.mark.slow
 async def test_a_drained_node_moves_its_actors_and_loses_nothing():
     """While callers go on, one node leaves: every invocation gets its value, and the actors live elsewhere."""
     async with cluster("n1", "n2", "n3", "c1") as ([first, second, third, caller], _):

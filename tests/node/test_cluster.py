@@ -19,7 +19,7 @@ from support.certificates import HOSTS
 from support.etcd_server import free_ports
 from support.patience import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 def sections(name, peers, site, tmp_path):
@@ -78,6 +78,7 @@ async def test_a_secured_cluster(site, tmp_path):
             assert b.stage is Stage.SERVING
 
 
+@pytest.mark.slow
 async def test_a_node_that_joins(site, tmp_path):
     """A further node waits until it is added, and has its place then."""
     with anyio.fail_after(HANG):
@@ -95,6 +96,7 @@ async def test_a_node_that_joins(site, tmp_path):
                 await late.drain()
 
 
+@pytest.mark.slow
 async def test_a_port_that_is_taken(site, tmp_path):
     """The error says so, and everything that was open is closed again."""
     with anyio.fail_after(HANG):

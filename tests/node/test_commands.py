@@ -332,7 +332,6 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as line:
 """
 
 
-@pytest.mark.slow
 def test_reload(tmp_path):
     """A file that changes starts the command anew; one that ends well ends it all."""
     program = tmp_path / "program.py"

@@ -21,7 +21,6 @@ def reference(kind):
     return AddressableReference(kind, key_of("x"))
 
 
-@pytest.mark.slow
 async def test_a_directory_that_comes_late(caplog):
     """It is tried again and again; questions wait, and what was registered meanwhile is told at once."""
     changes = []

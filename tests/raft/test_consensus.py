@@ -105,7 +105,6 @@ async def test_many_proposals_share_the_disk(tmp_path):
         assert len(leader.store.values) == 200
 
 
-@pytest.mark.slow
 async def test_the_log_is_compacted_and_a_new_node_gets_a_snapshot():
     """After snapshot_threshold entries; a node that comes later is sent the snapshot, in pieces."""
     config = replace(CONFIG, snapshot_threshold=20)

@@ -93,7 +93,6 @@ async def test_one_call_speaks_for_one_node():
             assert caught.value.status is Status.INVALID_ARGUMENT
 
 
-@pytest.mark.slow
 async def test_answers_of_another_node_are_none():
     """Two nodes have changed their places: nobody takes the one's word for the other's."""
     async with running("abc") as cluster:

@@ -30,7 +30,6 @@ QUICK = [
 NEVER = 1e9
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_what_is_promised_holds_in_bad_conditions(seed):
     """Money is conserved, all agree, reads are of one moment; and when the faults are over nothing is left."""

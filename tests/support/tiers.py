@@ -18,7 +18,7 @@ import pytest
 from support.chance import SEED
 
 TESTS = Path(__file__).parents[1]
-SLOW_FOLDERS = {"chaos", "frameworks", "interop"}
+SLOW_FOLDERS = {"chaos", "interop"}
 """Folders that the quick tier does not even import."""
 ALL_LOOPS = {"lives", "net", "tasks", "testing"}
 """Folders whose subject differs between the event loops."""

@@ -51,7 +51,6 @@ async def failing(channel, stub, servers, chosen):
     servers.services[chosen].failing = True
 
 
-@pytest.mark.slow
 async def test_outliers():
     """One that is left out counts by the rule that found it, and is no longer left out when the channel is gone."""
     detection = OutlierDetection(

@@ -104,7 +104,6 @@ def test_doubts():
     assert doubts() == {"orbit.transactions.in_doubt": 0, "orbit.transactions.in_doubt_since": 0}
 
 
-@pytest.mark.slow
 async def test_raft():
     """One node leads and all know it; commands count where they were proposed, and snapshots where they are made."""
     with Metrics() as metrics:

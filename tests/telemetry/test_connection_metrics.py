@@ -65,7 +65,6 @@ async def test_clients_that_are_turned_away():
             assert counted(metrics, "orbit.server.connections.open") == {(): 1}
 
 
-@pytest.mark.slow
 async def test_a_pool():
     """It has made a connection, has used it again, and its circuit breaker has opened when there was none."""
     there = ("dns:///a:1",)

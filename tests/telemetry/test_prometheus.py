@@ -47,7 +47,6 @@ async def test_a_registry_of_a_program():
     assert "python_info" not in page
 
 
-@pytest.mark.slow
 async def test_a_long_page_is_the_same_in_parts():
     """Other tasks get turns while it is written, and it says what it would have said in one piece."""
     with Metrics() as metrics:

@@ -268,7 +268,6 @@ async def test_who_waits_when_the_sender_is_closed():
     assert result.reached_nobody
 
 
-@pytest.mark.slow
 async def test_what_does_not_go_by_streams():
     """Large messages, transactions that no log knows, and more than a thousand at a time."""
     node = Node(lambda frame: ExchangeAnswersProto())

@@ -131,7 +131,6 @@ async def test_least_request_avoids_a_slow_server():
         assert answers.total() == 200
 
 
-@pytest.mark.slow
 async def test_ring_hash():
     """A key has one server; when that stops the key moves and others stay; when it is back, so is the key."""
     async with fleet(4, balancing=RingHash(header="user")) as (servers, channel, stub):

@@ -14,7 +14,7 @@ import pytest
 from orbit_net.grpclib.client import Channel
 from support.patience import HANG
 
-pytestmark = [pytest.mark.once, pytest.mark.slow]
+pytestmark = pytest.mark.once
 
 HERE = Path(__file__).parent
 PROGRAMS = sorted(path.stem for path in (HERE / "programs").glob("*.py"))
@@ -70,6 +70,7 @@ def environment(generated):
     return {**os.environ, "PYTHONPATH": path}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize(("stage", "code"), [("once", 0), ("twice", 143), ("early", 143)])
 def test_graceful_exit(write, environment, loop, stage, code):
@@ -104,6 +105,7 @@ async def greet(port):
         return (await RelayStub(channel).Say(Note(text="you"))).text
 
 
+@pytest.mark.slow
 def test_a_projects_own_tests(write, environment):
     """Under pytest-asyncio, in unittest and by hand, a ChannelFor is opened and closed wherever they do it."""
     pytest.importorskip("pytest_asyncio")

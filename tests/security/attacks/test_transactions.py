@@ -291,7 +291,6 @@ async def test_a_stream_gives_a_stranger_nothing_more(secure, name):
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
-@pytest.mark.slow
 async def test_a_stream_speaks_for_one_node():
     """It has prepared by one name, and does not commit by another; nor does it say more at a time than it may."""
     async with attacked(None) as (_, stub):
