@@ -363,7 +363,7 @@ class TransactionError(OrbitError):
 class TransactionAborted(TransactionError):
     """The transaction is undone everywhere, or will be: nothing of it takes effect. The text says why.
 
-    It is ``retryable`` when other transactions were in its way.
+    It is ``retryable`` when other transactions were in its way, or a participant was unreachable.
     """
 
     def __init__(self, *args: object, retryable: bool = False) -> None:

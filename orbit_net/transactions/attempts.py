@@ -1,4 +1,4 @@
-"""Trying a transaction again when others were in its way."""
+"""Retries of a transaction after a conflict, or while a participant is unreachable."""
 
 from __future__ import annotations
 
@@ -77,10 +77,12 @@ class TransactionAttempt:
         self.again: bool | None = None
         self._block = block
         self._owner = owner
+        self._transaction: OpenTransaction | None = None
 
     async def __aenter__(self) -> OpenTransaction:
         self.again = False
-        return await self._block.__aenter__()
+        self._transaction = await self._block.__aenter__()
+        return self._transaction
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -93,8 +95,16 @@ class TransactionAttempt:
             if not self.again:
                 raise
         else:
-            self.again = isinstance(error, TransactionAborted) and error.retryable and not self._owner.over
+            self.again = self._is_retryable(error) and not self._owner.over
         return self.again
+
+    def _is_retryable(self, error: BaseException | None) -> bool:
+        """Whether an error of the block comes from the transaction itself, and another attempt may succeed."""
+        assert self._transaction is not None
+        failed_read, self._transaction._failed_read = self._transaction._failed_read, None  # noqa: SLF001 - same package
+        if isinstance(error, TransactionAborted):
+            return error.retryable
+        return failed_read is not None and error is failed_read and failed_read.retryable
 
     def __repr__(self) -> str:
         return f"<TransactionAttempt {self._owner.number}>"

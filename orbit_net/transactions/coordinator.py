@@ -268,7 +268,7 @@ class TransactionCoordinator(Openable):
         opened.state, opened.states = waiter.result(), waiter.states
 
     def attempts(self, *, within: Timeout = None) -> Attempts:
-        """Try a transaction again when others were in its way, for ``within`` seconds or a timedelta, 30 s without it.
+        """Retry a transaction after a conflict or while a participant is unreachable, for ``within`` (default 30 s).
 
         Each attempt is a :meth:`transaction`. What it raises goes on, unless it is ``retryable`` and there is time:
         then the loop goes on, after a pause by chance. Who has tried more often goes first, so nobody tries for ever.
@@ -388,7 +388,8 @@ class TransactionCoordinator(Openable):
             if isinstance(delivery.reply, (Vote, Acknowledge)):
                 self._take(partial(self._answered, delivery.reply, outgoing.node, now))
             elif delivery.error is not None:
-                self._take(partial(self._core.undelivered, identity, target, str(delivery.error), now))
+                reason, retryable = str(delivery.error), delivery.error.retryable
+                self._take(partial(self._core.undelivered, identity, target, reason, now, retryable=retryable))
 
     def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorStep:
         if isinstance(message, Vote):

@@ -10,7 +10,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net.checks import Timeout, timeout_of
-from orbit_net.client import ConnectionPool, TransportConfig
+from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.client.interception import contained
 from orbit_net.directory.lookup import Lookup
 from orbit_net.errors import ConfigurationError, OrbitError
@@ -46,6 +46,9 @@ if TYPE_CHECKING:
 __all__ = ["GrpcTransactionMessageSender"]
 
 Response = TypeVar("Response")
+
+_BREAKER = BreakerPolicy(isolation=1.0)
+"""No other node can take a participant's place, so a restarted node has to be noticed soon."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -89,6 +92,7 @@ class GrpcTransactionMessageSender(Openable):
         self._own_pool = pool is None
         self.pool = pool or ConnectionPool(
             config,
+            breaker=_BREAKER,
             balancing=balancing,
             tls=tls_of(security, tls),
             interceptors=interceptors,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from uuid import uuid4
 
 from orbit_net.deprecation import renamed_keywords
+from orbit_net.errors import OrbitError
 from orbit_net.transactions.core.messages import TransactionOperation
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ class OpenTransaction:
         self.state: TransactionState | None = None
         self.states: Mapping[AddressableReference, str] = {}
         self._coordinator = coordinator
+        self._failed_read: OrbitError | None = None
 
     @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
     async def add_operation(
@@ -55,7 +57,11 @@ class OpenTransaction:
 
         What this transaction is going to do is not in it. Raises as the coordinator's method does.
         """
-        return await self._coordinator.read(self.id, actor)
+        try:
+            return await self._coordinator.read(self.id, actor)
+        except OrbitError as error:
+            self._failed_read = error  # for attempts(), which must not retry other errors of the block
+            raise
 
     def __repr__(self) -> str:
         return f"<OpenTransaction {self.id}>"

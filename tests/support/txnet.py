@@ -72,6 +72,7 @@ class Bank:
         self._logs = logs
         self._legacy = legacy
         self._secure = secure
+        self._breaker = options.pop("breaker", None)
         self._options = options
         self._tasks = tasks
         self._stops = {}
@@ -87,7 +88,7 @@ class Bank:
         security = self._secure and self._secure(name)
         proof = {"authenticate": security.prover(NodeId(name))} if security else {}
         try:
-            async with ConnectionPool(TRANSPORT, connector=self.wires.connect, breaker=None, **proof) as pool:
+            async with ConnectionPool(TRANSPORT, connector=self.wires.connect, breaker=self._breaker, **proof) as pool:
                 options = {"config": FAST, "participant_config": CURIOUS, "security": security} | self._options
                 resolver = StaticNodeResolver(self.infos)
                 node = TransactionNode(NodeId(name), resolver, log=log, votes=votes, pool=pool, **options)

@@ -186,15 +186,25 @@ class CoordinatorCore:
         return Step() if transaction.waiting else self._finish(transaction, now)
 
     def undelivered(
-        self, transaction_id: TransactionId, participant: AddressableReference, reason: str, now: float
+        self,
+        transaction_id: TransactionId,
+        participant: AddressableReference,
+        reason: str,
+        now: float,
+        *,
+        retryable: bool = False,
     ) -> CoordinatorStep:
-        """Take notice that a message did not reach a participant, retries included: before the decision, abort."""
+        """Take notice that a message did not reach a participant, retries included: before the decision, abort.
+
+        The abort is ``retryable`` if the participant may be reachable later, as after a restart.
+        """
         transaction = self._find(transaction_id)
         if transaction is None or transaction.phase is not Phase.PREPARING:
             return Step()
         # Its vote came by another way: it was reached after all, and only the answer to this message was lost.
         if as_text(participant) not in transaction.waiting:
             return Step()
+        transaction.retryable = retryable
         return self._abort(transaction, Event.VETOED, f"{participant} cannot be asked: {reason}", now)
 
     def status(self, transaction_id: TransactionId) -> TransactionState:
