@@ -112,6 +112,16 @@ class Lookup:
             self._note(error, reference)
             return None
 
+    def candidates(self, reference: AddressableReference) -> list[NodeId]:
+        """Return the nodes of a static directory that may host an actor; none for any other directory."""
+        if self.leased or not hasattr(self._directory, "candidates"):
+            return []
+        try:
+            return list(self._directory.candidates(reference))
+        except BaseException as error:  # noqa: BLE001 - likewise
+            self._note(error, reference)
+            return []
+
     def has_room(self, active: int) -> bool:
         """Whether this node may host another actor; yes where the directory does not say."""
         try:

@@ -144,14 +144,22 @@ class StaticNodeResolver:
     def _hosts(self, reference: AddressableReference) -> list[NodeId]:
         return [info.id for info in self._nodes.values() if can_host(info, reference, self._placement)]
 
+    def candidates(self, reference: AddressableReference) -> list[NodeId]:
+        """Return the listed nodes that may host an actor when they are active, except those whose lease has expired."""
+        return [
+            info.id
+            for info in self._nodes.values()
+            if (info.lease is None or not info.lease.is_expired(self._clock()))
+            and can_host(_as_active(info), reference, self._placement)
+        ]
+
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
         error = AddressableNotFound(reason)
         # All that have it may have left and come back, as when each is restarted in its turn. Whoever leaves as well
         # does not wait for that, or nodes that are stopped together would wait for each other.
         own = None if self._local is None else self._nodes.get(self._local)
         error.retryable = (own is None or own.status is NodeStatus.ACTIVE) and any(
-            info.status is not NodeStatus.ACTIVE
-            and can_host(replace(info, status=NodeStatus.ACTIVE), reference, self._placement)
+            info.status is not NodeStatus.ACTIVE and can_host(_as_active(info), reference, self._placement)
             for info in self._nodes.values()
         )
         return error
@@ -212,3 +220,7 @@ class StaticNodeResolver:
     def __repr__(self) -> str:
         active = sum(info.status is NodeStatus.ACTIVE for info in self._nodes.values())
         return f"<StaticNodeResolver of {len(self._nodes)} nodes, {active} active>"
+
+
+def _as_active(info: NodeInfo) -> NodeInfo:
+    return info if info.status is NodeStatus.ACTIVE else replace(info, status=NodeStatus.ACTIVE)

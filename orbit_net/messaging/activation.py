@@ -17,7 +17,7 @@ from orbit_net.messaging.chain import WaitChain, calling
 from orbit_net.messaging.failure import failure_of, refusal
 from orbit_net.messaging.mailbox import Mailbox
 from orbit_net.messaging.question import Received, dropped
-from orbit_net.messaging.reply_to import LOST
+from orbit_net.messaging.reply_to import DEADLOCK, LOST, PLATFORM
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 from orbit_net.observe.topics import observed
 
@@ -63,8 +63,11 @@ class Activation:
     __slots__ = (
         "_actor",
         "_claim",
+        "_cut",
         "_life",
         "_mailbox",
+        "_running",
+        "_scope",
         "_settings",
         "_told",
         "_type",
@@ -76,7 +79,12 @@ class Activation:
     )
 
     def __init__(
-        self, reference: AddressableReference, actor_type: ActorType, settings: ActorSettings, claim: ActorClaim | None
+        self,
+        reference: AddressableReference,
+        actor_type: ActorType,
+        settings: ActorSettings,
+        claim: ActorClaim | None,
+        running: dict[Activation, tuple[str, float]],
     ) -> None:
         self.reference = reference
         self.phase = Phase.ALIVE
@@ -86,6 +94,11 @@ class Activation:
         self._settings = settings
         self._claim = claim
         self._life = anyio.CancelScope()
+        self._running = running
+        """Shared by all activations: the method or hook that each runs now and its start time, the oldest first."""
+        self._scope: anyio.CancelScope | None = None
+        """Around ``on_activate``, then around all turns until one is cancelled: a scope per turn would be slow."""
+        self._cut = _CUT
         self._mailbox = Mailbox()
         self._work = LoneSignal()
         self._actor: Any = None
@@ -134,6 +147,35 @@ class Activation:
             self.phase = Phase.CLOSING
             self._work.set()
 
+    def cancel_turn(self, failure: InvocationFailure) -> bool:
+        """Cancel the running method or ``on_activate``, whose callers get ``failure``; return whether there was one."""
+        if self._scope is None or self._scope.cancel_called or self not in self._running:
+            return False
+        self._cut = failure
+        self._scope.cancel()
+        return True
+
+    def defer_queued(self) -> None:
+        """Close without running the queued turns: they are delivered again after the deactivation."""
+        self.close()
+        self.late[:0] = self._mailbox.turns
+        self._mailbox.turns.clear()
+
+    def queued_callers(self) -> list[AddressableReference]:
+        """Return the actors whose invocations have not started."""
+        callers = dict.fromkeys(turn.calling_actor for turn in (*self._mailbox.turns, *self.late))
+        return [caller for caller in callers if caller is not None]
+
+    def reject_queued(self, caller: AddressableReference, failure: InvocationFailure) -> None:
+        """Fail the invocations by one actor that have not started."""
+        for turns in (self._mailbox.turns, self.late):
+            rejected = [turn for turn in turns if turn.calling_actor == caller]
+            kept = [turn for turn in turns if turn.calling_actor != caller]
+            turns.clear()
+            turns.extend(kept)
+            for turn in rejected:
+                turn.reply_to.answer(failure)
+
     def _is_lost(self) -> bool:
         """Whether the actor may not live any more, which is the end of all that has not begun."""
         if self._claim is None or not self._claim.incarnation.is_over(anyio.current_time()):
@@ -155,7 +197,7 @@ class Activation:
             with self._life:
                 if await self._activate():
                     self._tell(begins=True)
-                    await self._run_turns()
+                    await self._serve()
                     await self._last("on_deactivate", self._deactivate)
                     _log.debug("%s is deactivated", self.reference, extra={"actor": str(self.reference)})
                 await self._last("the release", partial(release, self.reference))
@@ -193,7 +235,13 @@ class Activation:
             self._actor = self._type.make(self.reference)
             hook = getattr(self._actor, "on_activate", None)
             if hook is not None:
-                await hook()
+                self._running[self] = "on_activate", anyio.current_time()
+                with anyio.CancelScope() as self._scope:
+                    await hook()
+                if self._scope.cancelled_caught:
+                    self.phase = Phase.CLOSING
+                    self._mailbox.empty(self._cut)
+                    return False
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             let_through(error)
             _log.error("activating %s failed", self.reference, exc_info=True)
@@ -202,13 +250,14 @@ class Activation:
             self.phase = Phase.CLOSING
             what = f"activating {self.reference}"
             if isinstance(error, InvocationFailed):
-                failure = refusal(f"{what} failed: {error.reason}")
+                failure = refusal(f"{what} failed: {error.reason}", _platform_of(error))
             else:
                 failure = failure_of(what, error)
             self._mailbox.empty(failure)
             return False
         finally:
             waiting.end()
+            self._running.pop(self, None)
         _log.debug("%s is activated", self.reference, extra={"actor": str(self.reference)})
         return True
 
@@ -233,21 +282,36 @@ class Activation:
         try:
             hook = getattr(self._actor, "on_deactivate", None)
             if hook is not None:
+                self._running[self] = "on_deactivate", anyio.current_time()
                 await hook()
         finally:
             waiting.end()
+            self._running.pop(self, None)
 
     async def _last(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
         """Do what is left to do, and take no longer than the settings say: nobody is told how it ends."""
         # Whoever has lost its lease has nothing to release, and what it would write is older than what is there.
         if self._is_lost():
             return
-        with anyio.move_on_after(self._settings.deactivation):
+        with anyio.move_on_after(self._settings.deactivation) as scope:
             try:
                 await step()
             except BaseException as error:  # noqa: BLE001 - as above
                 let_through(error)
                 _log.error("%s of %s failed", name, self.reference, exc_info=True)
+        if scope.cancelled_caught:
+            text = "%s of %s timed out after %g s (actors.deactivation)"
+            _log.warning(text, name, self.reference, self._settings.deactivation, extra={"actor": str(self.reference)})
+
+    async def _serve(self) -> None:
+        """Run turns until closed. After a cancelled turn the actor goes on, as after one that raised."""
+        while True:
+            self._cut = _CUT
+            with anyio.CancelScope() as self._scope:
+                await self._run_turns()
+            if not self._scope.cancel_called:
+                self._scope = None
+                return
 
     async def _run_turns(self) -> None:
         mailbox, turns = self._mailbox, self._mailbox.turns
@@ -259,7 +323,10 @@ class Activation:
                 turn = mailbox.take(now)
                 if turn is None:
                     break
+                self._running[self] = turn.invocation.method, current_time()
                 await self._run_turn(turn)
+                if self._cut is not _CUT:
+                    return  # the method finished despite its cancellation, which must not hit the next one
                 if turns:
                     now = current_time()
             if self.phase is not Phase.ALIVE:
@@ -271,8 +338,7 @@ class Activation:
     async def _run_turn(self, turn: Turn) -> None:
         waiting = WaitChain(self.reference, (turn,), self._claim)
         calling.set(waiting)
-        # What is said unless there is something better, which a task that is cancelled does not come to.
-        result: InvocationResult = _CUT
+        result: InvocationResult | None = None
         report: InvocationReport | None = None
         audience = observed.actors
         if audience is not None:
@@ -285,7 +351,8 @@ class Activation:
                 result = _CUT
         finally:
             waiting.end()
-            turn.reply_to.answer(result)
+            del self._running[self]
+            turn.reply_to.answer(self._cut if result is None else result)
             if report is not None:
                 report.end("value" if isinstance(result, InvocationValue) else "failure")
 
@@ -300,7 +367,7 @@ class Activation:
             returned = True
             return InvocationValue(write_json(value))
         except InvocationFailed as error:
-            return refusal(error.reason)
+            return refusal(error.reason, _platform_of(error))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             let_through(error)
             _log.error("%s.%s failed", self.reference, method, exc_info=True)
@@ -310,6 +377,11 @@ class Activation:
 
     def __repr__(self) -> str:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
+
+
+def _platform_of(error: InvocationFailed) -> str:
+    """Keep a deadlock retryable on its way up the call chain."""
+    return DEADLOCK if error.platform == DEADLOCK else PLATFORM
 
 
 def _json_text(error: BaseException) -> str:

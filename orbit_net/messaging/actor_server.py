@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -18,6 +19,7 @@ from orbit_net.messaging.failure import refusal
 from orbit_net.messaging.guests import Guests
 from orbit_net.messaging.mailbox import Turn
 from orbit_net.messaging.question import Received
+from orbit_net.messaging.reply_to import LOST
 from orbit_net.messaging.settings import ActorSettings
 from orbit_net.model import Failure
 from orbit_net.observe.topics import observed
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
 
 __all__ = ["ActorServer"]
+
+_log: Final = logging.getLogger("orbit_net.messaging")
 
 _PART: Final = 2_048
 """Actors that are looked at in one turn of the event loop, to see whether they are idle: 0.1 ms."""
@@ -64,6 +68,7 @@ class ActorServer(Openable):
         self._redeliver = redeliver or self.submit
         self._types: dict[str, ActorType] = {}
         self._activations: dict[AddressableReference, Activation] = {}
+        self._running: dict[Activation, tuple[str, float]] = {}
         self._tasks = TaskOwner("an actor server")
         self._emptied = Signal()
         self._leaving = Signal()
@@ -119,6 +124,7 @@ class ActorServer(Openable):
         """Take invocations."""
         await self._tasks.open()
         self._tasks.start_soon(self._sweep)
+        self._tasks.start_soon(self._watch_turns)
         return self
 
     async def aclose(self) -> None:
@@ -178,6 +184,56 @@ class ActorServer(Openable):
                 work = 0
                 await anyio.lowlevel.checkpoint()
 
+    # --- turns that take too long ----------------------------------------------------------------
+
+    def slow_turns(self) -> list[tuple[AddressableReference, str, float]]:
+        """Return actor, method and seconds of each turn that has run for ``slow_turn`` or longer, the oldest first."""
+        return [(one.reference, method, age) for one, method, age in self._older_than(self.settings.slow_turn)]
+
+    def _older_than(self, seconds: float) -> list[tuple[Activation, str, float]]:
+        now, found = anyio.current_time(), []
+        for activation, (method, started) in self._running.items():
+            if now - started < seconds:
+                break
+            found.append((activation, method, now - started))
+        return found
+
+    async def _watch_turns(self) -> None:
+        """Log each slow turn once, and cancel turns at ``max_turn``; either is at most a quarter late."""
+        slow, limit = self.settings.slow_turn, self.settings.max_turn or inf
+        logged: set[tuple[Activation, tuple[str, float]]] = set()
+        while True:
+            await anyio.sleep(min(slow, limit) / 4)
+            previous, logged = logged, set()
+            for activation, method, age in self._older_than(min(slow, limit)):
+                name, extra = f"{activation.reference}.{method}", {"actor": str(activation.reference)}
+                turn = activation, self._running[activation]
+                logged.add(turn)
+                reason = f"{name} was cancelled after running for more than {limit:g} s (actors.max_turn)"
+                if age >= limit and activation.cancel_turn(refusal(reason)):
+                    _log.warning("%s was cancelled: it exceeded actors.max_turn, %g s", name, limit, extra=extra)
+                elif turn not in previous:
+                    text = "slow turn: %s has been running for %.1f s, and %d invocations are queued behind it"
+                    _log.warning(text, name, age, activation.size, extra=extra)
+
+    async def evict(self, grace: float) -> None:
+        """Finish a :meth:`drain` that is taking too long.
+
+        Queued invocations are delivered again after their actor's deactivation. Methods that still run after ``grace``
+        seconds are cancelled, and ``on_deactivate`` follows as usual.
+        """
+        for activation in self._activations.values():
+            activation.defer_queued()
+        with anyio.move_on_after(grace):
+            await self.drain()
+        for activation, method, age in self._older_than(0):
+            reference = activation.reference
+            reason = f"{reference}.{method} was cancelled after {age:.1f} s: its node is shutting down"
+            if activation.cancel_turn(refusal(reason, LOST)):
+                text, extra = "%s.%s was cancelled after %.1f s: the node is shutting down", {"actor": str(reference)}
+                _log.warning(text, reference, method, age, extra=extra)
+        await self.drain()
+
     # --- invocations -----------------------------------------------------------------------------
 
     def submit(
@@ -231,7 +287,9 @@ class ActorServer(Openable):
             of = "" if admitted else f", {self._guests.count(client or '')} of them for {client}"
             reason = f"{len(self._activations)} actors are active{of}; there is no room for more"
             return Failure(reason, full=True)
-        activation = self._activations[reference] = Activation(reference, actor_type, self.settings, claim)
+        activation = self._activations[reference] = Activation(
+            reference, actor_type, self.settings, claim, self._running
+        )
         if client is not None:
             self._guests.enter(client, activation)
         with free():  # the actor outlives the call that activates it

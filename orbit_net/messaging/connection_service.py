@@ -104,11 +104,9 @@ class OrbitConnectionService(ConnectionServiceBase):
                 else:
                     answer_about(self._node_id, message, received)
 
-            await self._serve(stream, receive, ends_with_server=True)
+            await self._serve(stream, receive)
 
-    async def _serve(
-        self, stream: ServerStream[MessageProto, MessageProto], receive: Receive, *, ends_with_server: bool = False
-    ) -> None:
+    async def _serve(self, stream: ServerStream[MessageProto, MessageProto], receive: Receive) -> None:
         session = Session(
             self._node_id,
             stream,
@@ -119,8 +117,7 @@ class OrbitConnectionService(ConnectionServiceBase):
             limit=self._max_in_flight,
             max_message=self._max_message,
         )
-        if ends_with_server:
-            stream.on_drain(session.finish)
+        stream.on_drain(session.finish)
         # A peer that opens first and sends later waits for the headers before its first message: tonic's clients do.
         await stream.send_initial_metadata(metadata=None if stream.headers_sent else {DRAINED: INTRODUCES})
         if self._finishing:

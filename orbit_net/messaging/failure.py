@@ -15,12 +15,12 @@ _LONGEST: Final = 8_192
 """Characters of a reason that are told: a larger message than a link takes would end the stream of all the others."""
 
 
-def refusal(reason: object) -> InvocationFailure:
+def refusal(reason: object, platform: str = PLATFORM) -> InvocationFailure:
     """Return the answer that an actor was reached and did not succeed, for this reason."""
     text = reason if isinstance(reason, str) else f"the reason is {type(reason).__name__} and no text"
     if len(text) > _LONGEST:
         text = f"{text[:_LONGEST]}… ({len(text)} characters)"
-    return InvocationFailure(text, PLATFORM)
+    return InvocationFailure(text, platform)
 
 
 def failure_of(what: str, error: BaseException) -> InvocationFailure:

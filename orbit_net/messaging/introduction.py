@@ -19,10 +19,13 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.shared import MessageProto
 
-__all__ = ["DRAINED", "INTRODUCES", "Introduction", "Strangers"]
+__all__ = ["DRAINED", "INTRODUCES", "STAYS", "Introduction", "Strangers"]
 
 DRAINED: Final = "orbit-stream"
 """The trailer by which a node says that it has answered every message that it read from the stream."""
+
+STAYS: Final = "orbit-node-stays"
+"""A trailer beside that one: the node keeps its actors, so peers must not place them elsewhere."""
 
 INTRODUCES: Final = "introduces"
 """The value of the same name in the headers of a stream: the node will say who it is, however busy it is."""

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from orbit_net.directory import ActorClaim
     from orbit_net.directory.lookup import Lookup
     from orbit_net.messaging.actor_server import ActorServer
+    from orbit_net.messaging.handover import Handover
     from orbit_net.messaging.link_pool import LinkPool
     from orbit_net.messaging.reply_to import ReplyTo
     from orbit_net.model import AddressableReference, Invocation, NodeId, Target
@@ -47,6 +48,7 @@ class InvocationRouter:
         directory: Lookup,
         links: LinkPool,
         actors: ActorServer,
+        handover: Handover,
         tasks: TaskOwner,
         *,
         timeout: float,
@@ -58,6 +60,7 @@ class InvocationRouter:
         self._lookup = directory
         self._links = links
         self._actors = actors
+        self._handover = handover
         self._tasks = tasks
         self._timeout = timeout
         self._gate = LogGate(OUTAGE)
@@ -66,6 +69,10 @@ class InvocationRouter:
     def takes_actors(self) -> bool:
         """Whether actors that are not here yet may come: the node stays, and has room."""
         return self.status is NodeStatus.ACTIVE and not self._actors.full and self._lookup.has_room(len(self._actors))
+
+    def may_activate(self, reference: AddressableReference) -> bool:
+        """Whether an actor that the directory's cache gives to this node may be activated without any request."""
+        return self.takes_actors and not self._lookup.leased and self._handover.is_clear(reference)
 
     def _unwillingness(self) -> str:
         why = "has no room" if self.status is NodeStatus.ACTIVE else "is leaving"
@@ -97,7 +104,7 @@ class InvocationRouter:
             reply_to.answer(Failure("the node is not running"))
         # What is remembered is good enough to ask another node by. To run an actor here by it would be to run one that
         # another node may have been given meanwhile.
-        elif owner is None or (owner == self._node_id and (self._lookup.leased or not self.takes_actors)):
+        elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
             waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
             waiting.add(invocation, reply_to, attempts)
             self._tasks.start_soon(self._resolve, reference)
@@ -105,7 +112,13 @@ class InvocationRouter:
             self._give(owner, None, invocation, reply_to, attempts)
 
     def _give(
-        self, owner: NodeId, claim: ActorClaim | None, invocation: Invocation, reply_to: ReplyTo, attempts: int
+        self,
+        owner: NodeId,
+        claim: ActorClaim | None,
+        invocation: Invocation,
+        reply_to: ReplyTo,
+        attempts: int,
+        reason: InvocationReason = InvocationReason.REROUTED,
     ) -> None:
         if owner == self._node_id:
             self._actors.submit(invocation, reply_to, claim)
@@ -121,7 +134,7 @@ class InvocationRouter:
             # Of a caller of this node, the other one has to know who waits for it here, as of any that is sent.
             caller = reply_to.caller if isinstance(reply_to, AwaitedInvocation) else None
             callers = invocation.callers if caller is None else chain_of(caller)
-            rerouted = replace(invocation, reason=InvocationReason.REROUTED, callers=callers)
+            rerouted = replace(invocation, reason=reason, callers=callers)
             lease = self._lookup.incarnation_of(owner)
             self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
 
@@ -156,17 +169,29 @@ class InvocationRouter:
         for invocation, reply_to, attempts in waiting:
             if owner is None:
                 reply_to.answer(Failure(reason))
+            elif takes and owner != self._node_id and self._lookup.cached_owner(reference) == self._node_id:
+                # A peer still hosts an actor of this node. Marked as rerouted, the invocation would make that peer
+                # believe that this node has declined the actor.
+                plain = replace(invocation, declined=())
+                self._give(owner, claim, plain, reply_to, attempts, InvocationReason.INVOCATION)
             elif takes:
                 self._give(owner, claim, invocation, reply_to, attempts)
             else:
                 self._give(owner, claim, replace(invocation, declined=declined), reply_to, attempts)
-        if claim is not None and not self._actors.hosts(reference):
+        if self._actors.hosts(reference):
+            self._handover.activated(reference)
+        elif claim is not None:
             await self._lookup.release(reference)  # nothing of it could be run, so nobody would let go of the place
 
     async def _find(self, reference: AddressableReference) -> tuple[NodeId, ActorClaim | None]:
         """Ask the directory who owns an actor, and by what right if it is this node. Raises :class:`OrbitError`."""
         if not self._lookup.leased:
-            return await self._lookup.resolve_addressable(reference), None
+            owner = await self._lookup.resolve_addressable(reference)
+            if owner == self._node_id:
+                owner = await self._handover.acquire(reference)
+            if owner == self._node_id:
+                owner = self._lookup.cached_owner(reference) or owner  # a node may have returned meanwhile
+            return owner, None
         # Whoever has sent the invocation has placed the actor, most of the time here: then one question is enough.
         claim = await self._lookup.claim(reference)
         if claim is None:

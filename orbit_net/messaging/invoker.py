@@ -19,7 +19,7 @@ from orbit_net.errors import (
 )
 from orbit_net.messaging.chain import calling, chain_of, comes_back
 from orbit_net.messaging.pending_invocation import AwaitedInvocation, oversize
-from orbit_net.messaging.reply_to import LOST, PLATFORM, TIMED_OUT
+from orbit_net.messaging.reply_to import DEADLOCK, LOST, PLATFORM, TIMED_OUT
 from orbit_net.model import Failure, InvocationFailure, InvocationValue, Message, RoutedUnicast, Unicast
 from orbit_net.observe.topics import observed
 
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net.directory.lookup import Lookup
+    from orbit_net.messaging.chain import WaitChain
+    from orbit_net.messaging.deadlock import DeadlockDetector
     from orbit_net.messaging.link_pool import LinkPool
     from orbit_net.messaging.reply_to import ReplyTo
     from orbit_net.messaging.settings import LinkSettings
@@ -47,6 +49,7 @@ class Invoker:
         settings: LinkSettings,
         random: Random,
         here: Callable[[Invocation, ReplyTo], None],
+        deadlocks: DeadlockDetector,
     ) -> None:
         self.node_id = node_id
         self.directory = directory
@@ -54,6 +57,7 @@ class Invoker:
         self._links = links
         self._random = random
         self._here = here
+        self._deadlocks = deadlocks
         self._running = False
         self._stopped = anyio.Event()
         self._asked_here: dict[AwaitedInvocation, None] = {}  # a set that keeps the order
@@ -81,7 +85,10 @@ class Invoker:
             raise refusal
         now = self._links.timers.now()
         until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
-        _check_chain(invocation)
+        caller, wait = calling.get(), None
+        if caller is not None:
+            _check_chain(invocation, caller)
+            wait = self._deadlocks.add(caller, invocation.reference, now)
         attempts, lost_nodes, may_have_run = 0, 0, False
         refused_in = 0.0  # seconds that an actor took to say that it has no room
         last: OrbitError | None = None
@@ -119,6 +126,8 @@ class Invoker:
                 now = anyio.current_time()
         finally:
             last = outcome = None  # the traceback of an error holds this frame
+            if wait is not None:
+                self._deadlocks.remove(wait)
 
     async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
         """Wait before an invocation is asked again, as long as there is time."""
@@ -209,16 +218,27 @@ def _sooner(deadline: float, inherited: float | None) -> float:
     return deadline if inherited is None else min(deadline, inherited)
 
 
-def _check_chain(invocation: Invocation) -> None:
+def _check_chain(invocation: Invocation, caller: WaitChain) -> None:
     """Refuse what would come back to an actor that waits for it."""
-    caller = calling.get()
-    if caller is not None and invocation.reference in caller.chain():
+    if invocation.reference in caller.chain():
         raise InvocationFailed(
             comes_back(invocation.reference),
             actor_type=invocation.reference.addressable_type,
             method=invocation.method,
             platform=PLATFORM,
         )
+
+
+def _failed(invocation: Invocation, failure: InvocationFailure) -> InvocationFailed:
+    error = InvocationFailed(
+        failure.description,
+        actor_type=invocation.reference.addressable_type,
+        method=invocation.method,
+        platform=failure.platform,
+    )
+    # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
+    error.retryable = failure.platform == DEADLOCK
+    return error
 
 
 def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: bool) -> str | OrbitError:
@@ -228,12 +248,7 @@ def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: 
         return content.value
     if isinstance(content, InvocationFailure):
         if content.platform not in (LOST, TIMED_OUT):
-            raise InvocationFailed(
-                content.description,
-                actor_type=invocation.reference.addressable_type,
-                method=invocation.method,
-                platform=content.platform,
-            )
+            raise _failed(invocation, content)
         error: OrbitError = ConnectionLost(content.description)
         if content.platform == TIMED_OUT:
             error = OrbitTimeout(content.description)

@@ -26,7 +26,7 @@ from orbit_net.log_gate import LogGate
 from orbit_net.messaging.admission_queue import AdmissionQueue
 from orbit_net.messaging.carrier import Carrier
 from orbit_net.messaging.in_flight import InFlight
-from orbit_net.messaging.introduction import DRAINED, Introduction, Strangers
+from orbit_net.messaging.introduction import DRAINED, STAYS, Introduction, Strangers
 from orbit_net.messaging.pending_invocation import AwaitedInvocation, PendingInvocation, RelayedInvocation, oversize
 from orbit_net.messaging.settings import LinkSettings, secured
 from orbit_net.model import (
@@ -111,6 +111,7 @@ class Link(Openable):
         self._tasks = TaskOwner("a link")
         self._scope: anyio.CancelScope | None = None
         self._open = False
+        self._peer_stays = False
         self._reason = "the link is full"
         self._relayed: Counter[str] = Counter()
         self._gate = LogGate.for_connections()
@@ -210,7 +211,7 @@ class Link(Openable):
         # A peer that leaves answers all that it has read, and says so by a trailer: what it did not answer it did not
         # read, and nothing of it was carried out. Of a stream that just ended, nobody can tell.
         if drained:
-            if self._on_drained is not None and not self._in_flight.closed:
+            if self._on_drained is not None and not (self._in_flight.closed or self._peer_stays):
                 self._on_drained()
             for pending in self._in_flight.unread():
                 pending.undelivered(reason)
@@ -246,6 +247,7 @@ class Link(Openable):
                 self.connections += 1
                 reason = await self._carrier.carry(stream)
                 trailers = stream.trailing_metadata
+                self._peer_stays = trailers is not None and STAYS in trailers
                 return reason, trailers is not None and trailers.get(DRAINED) == "drained"
         except ConnectError as error:
             return error, False

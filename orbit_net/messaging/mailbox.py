@@ -37,6 +37,12 @@ class Turn(NamedTuple):
         """What waits for it on this node."""
         return self.reply_to.caller if isinstance(self.reply_to, AwaitedInvocation) and self.reply_to.wanted else None
 
+    @property
+    def calling_actor(self) -> AddressableReference | None:
+        """The actor that sent it, on any node; None if no actor did."""
+        caller = self.caller
+        return next(iter(self.callers), None) if caller is None else caller.reference
+
 
 class Mailbox:
     """Oldest first, as long as everybody gets a turn in time; after somebody did not, newest first until nobody waits.

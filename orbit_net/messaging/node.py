@@ -15,11 +15,14 @@ from orbit_net.messaging.announcement import Inquiry, announce
 from orbit_net.messaging.budget import MOST_UNANSWERED
 from orbit_net.messaging.chain import free
 from orbit_net.messaging.connection_service import answer_about
+from orbit_net.messaging.deadlock import DeadlockDetector
 from orbit_net.messaging.departures import Departures
+from orbit_net.messaging.handover import Handover
 from orbit_net.messaging.invocation_router import InvocationRouter
 from orbit_net.messaging.invoker import Invoker
 from orbit_net.messaging.link_pool import LinkPool
 from orbit_net.messaging.node_service import NodeService
+from orbit_net.messaging.peer_info import PeerInfo
 from orbit_net.messaging.reference import ActorProxy, ActorRef, marked
 from orbit_net.messaging.route import Deliver, Forward, Refuse, route
 from orbit_net.messaging.settings import LinkSettings, secured
@@ -116,20 +119,26 @@ class ActorNode(Openable):
         self._tasks = TaskOwner("a node")
         inquiry = Inquiry(lookup, channels, self._tasks, self.settings.connect_timeout)
         self._departures = Departures(lookup, inquiry, self.settings.backoff, self._random, self._tasks)
+        info = PeerInfo(node_id, lookup, channels)
+        self._handover = Handover(node_id, lookup, self.actors, info, self._tasks, self.settings.connect_timeout)
+        activations = self.actors._activations  # noqa: SLF001 - internal to this package
+        self._deadlocks = DeadlockDetector(node_id, lookup, activations, info)
         self._service = NodeService(
             node_id,
             lookup,
             self._receive,
             lambda: self.status,
             inquiry,
+            handover=self._handover,
+            deadlocks=self._deadlocks,
             max_in_flight=max_in_flight,
             max_message=self.settings.max_message,
             max_unanswered=max_unanswered,
             security=security,
         )
-        self._invoker = Invoker(node_id, lookup, self._links, self.settings, self._random, self._here)
+        self._invoker = Invoker(node_id, lookup, self._links, self.settings, self._random, self._here, self._deadlocks)
         self._router = InvocationRouter(
-            node_id, self._lookup, self._links, self.actors, self._tasks, timeout=self.settings.timeout
+            node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
         )
         self._unsubscribe: Callable[[], None] | None = None
 
@@ -188,6 +197,7 @@ class ActorNode(Openable):
             await self.actors.open()
         self._links.start(self._tasks)
         self._invoker.start()
+        self._tasks.start_soon(self._deadlocks.run)
         self._unsubscribe = self.directory.subscribe(self._node_changed)
         # The directory may have served an earlier node, which has heard of others that left, or has left itself.
         self._lookup.node_status(self.node_id, self.status)
@@ -245,9 +255,11 @@ class ActorNode(Openable):
         if status is NodeStatus.STOPPED:
             self._links.retire(node_id)
         self._departures.see(node_id, status)
+        self._handover.node_changed(node_id, status)
 
     async def _let_go(self, reference: AddressableReference) -> None:
         await self._lookup.release(reference)
+        self._handover.deactivated(reference)
 
     # --- what comes in ---------------------------------------------------------------------------
 
@@ -298,8 +310,8 @@ class ActorNode(Openable):
 
     def _here(self, invocation: Invocation, reply_to: ReplyTo) -> None:
         """Take an invocation of a caller of this node for an actor that the directory gives to this node."""
-        router = self._router
-        if self.actors.hosts(invocation.reference) or (router.takes_actors and not self._lookup.leased):
+        router, reference = self._router, invocation.reference
+        if self.actors.hosts(reference) or (reference not in router.unresolved and router.may_activate(reference)):
             self.actors.submit(invocation, reply_to)
         else:
             with free():  # the question to the directory may outlive the caller

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Final
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net.errors import DecodeError
 from orbit_net.messaging.announcement import announcement
 from orbit_net.messaging.connection_service import OrbitConnectionService
-from orbit_net.model import NodeStatusConverter
+from orbit_net.messaging.introduction import DRAINED, STAYS
+from orbit_net.model import AddressableReferenceConverter, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.server import current_call
 from orbit_net.tasks import Signal
 
@@ -18,8 +20,10 @@ if TYPE_CHECKING:
 
     from orbit_net.directory.lookup import Lookup
     from orbit_net.messaging.announcement import Inquiry
+    from orbit_net.messaging.deadlock import DeadlockDetector
+    from orbit_net.messaging.handover import Handover
     from orbit_net.messaging.session import Receive
-    from orbit_net.model import NodeId, NodeStatus
+    from orbit_net.model import NodeId
     from orbit_net.proto.orbit.shared import (
         ConnectionInfoRequestProto,
         ConnectionInfoResponseProto,
@@ -48,6 +52,8 @@ class NodeService(OrbitConnectionService):
         status: Callable[[], NodeStatus],
         inquiry: Inquiry,
         *,
+        handover: Handover,
+        deadlocks: DeadlockDetector,
         max_in_flight: int,
         max_message: int,
         max_unanswered: int,
@@ -67,6 +73,8 @@ class NodeService(OrbitConnectionService):
         self._receive = receive
         self._status = status
         self._inquiry = None if security is not None else inquiry
+        self._handover = handover
+        self._deadlocks = deadlocks
         self._routes = True
         self._ended = Signal()
 
@@ -74,17 +82,29 @@ class NodeService(OrbitConnectionService):
         return self._directory.knows(node_id)
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
-        """Answer with this node's id and status, and take notice of the asking node's status where it tells one."""
+        """Return this node's ID and status and what else a peer requests; record the status that a peer announces."""
         call = current_call()
         told = announcement(call.metadata)
-        if told is None:
+        try:
+            source = None if request.source is None else NodeIdConverter.from_proto(request.source)
+            activating = list(map(AddressableReferenceConverter.from_proto, request.activating))
+        except DecodeError as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
+        is_member = source is not None and self._gate.includes(source)
+        if source is not None and is_member:
+            self._gate.check(call, source)
+        elif told is None:
             reason = self._gate.authorize(call, call.peer)
             if reason is not None:
                 raise GRPCError(Status.PERMISSION_DENIED, reason)
-        elif self._gate.includes(told[0]):  # a client that leaves is nobody's business
+        if told is not None and self._gate.includes(told[0]):  # a client that leaves is nobody's business
             await self._hear(call, *told)
         info = await super().get_connection_info(request)
         info.status = NodeStatusConverter.to_proto(self._status())
+        if source is not None and activating and told is None:
+            info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=is_member)
+        if request.waits and is_member:
+            info.waits = self._deadlocks.report()
         return info
 
     async def _hear(self, call: ServerStream[object, object], node_id: NodeId, status: NodeStatus) -> None:
@@ -100,6 +120,8 @@ class NodeService(OrbitConnectionService):
         """Serve one peer until it ends its side, or this node leaves, and everything read is answered."""
         try:
             await self._serve(stream, self._receive)
+            if self._status() is NodeStatus.ACTIVE:  # only its server drains: the actors are still here
+                stream.trailing_metadata = {DRAINED: "drained", STAYS: "true"}
         finally:
             self._ended.set()
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 if TYPE_CHECKING:
     from orbit_net.model import Content, NodeId
 
-__all__ = ["LOST", "PLATFORM", "TIMED_OUT", "ReplyTo"]
+__all__ = ["DEADLOCK", "LOST", "PLATFORM", "TIMED_OUT", "ReplyTo"]
 
 PLATFORM: Final = f"{platform.python_implementation()} {platform.python_version()}"
 """What an ``invocation_response_error`` of this library names as its platform."""
@@ -18,6 +18,9 @@ LOST: Final = "orbit_net: lost"
 
 TIMED_OUT: Final = "orbit_net: timed out"
 """The same for a node between that waited too long."""
+
+DEADLOCK: Final = "orbit_net: deadlock"
+"""The platform of a failure that broke a deadlock. The caller gets a retryable ``InvocationFailed``."""
 
 
 class ReplyTo(Protocol):

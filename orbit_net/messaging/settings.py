@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, Literal, TypeVar, get_args
 
-from orbit_net.checks import Seconds, bad, instance, seconds, settle, wholes
+from orbit_net.checks import OptionalSeconds, Seconds, bad, instance, optional_seconds, seconds, settle, wholes
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.security import tls_of
 
@@ -36,6 +36,10 @@ class ActorSettings:
 
     ``cancel_lost``: a method that runs when its node loses its lease is cancelled, for the next activation may begin a
     tenth of the lease later; without it, the method goes on, and only its fence tells it from the next one's.
+
+    ``slow_turn``: a method or hook that runs for longer is logged, and shown by ``orbit-net status``. ``max_turn``: a
+    method or ``on_activate`` that runs for longer is cancelled, and its caller gets ``InvocationFailed``; None sets no
+    limit.
     """
 
     idle: Seconds = seconds(300.0)
@@ -43,9 +47,12 @@ class ActorSettings:
     max_mailbox: int = 1_024
     deactivation: Seconds = seconds(10.0)
     cancel_lost: bool = True
+    slow_turn: Seconds = seconds(10.0)
+    max_turn: OptionalSeconds = optional_seconds(None)
 
     def __post_init__(self) -> None:
-        settle(self, "idle", "deactivation", endless=True)
+        settle(self, "idle", "deactivation", "slow_turn", endless=True)
+        settle(self, "max_turn", optional=True, endless=True)
         wholes(self, "max_actors", "max_mailbox")
 
 

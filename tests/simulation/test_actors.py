@@ -1,12 +1,13 @@
 """Nodes of actors as they are, with their links, leases and directory, in the world of the simulation."""
 
 import re
+from functools import partial
 
 import pytest
 
 from support.chance import fix_chance
 from support.simulation import Broken
-from support.simulation.actors.bugs import BUGS
+from support.simulation.actors.bugs import BUGS, STATIC
 from support.simulation.actors.run import run, simulate
 from support.simulation.runs import assert_repeated, assert_seen, seeds_on_page
 
@@ -17,15 +18,17 @@ QUICK = [
     "an actor is given away that somebody has",
     "an actor is run by what is remembered",
     "a link repeats what may have run",
+    "a stand-in keeps the actors of a node that has returned",
 ]
 """Bugs that a few seconds of bad luck show."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
-def test_what_is_promised_holds_in_bad_conditions(seed):
+@pytest.mark.parametrize("static", [False, True], ids=["etcd", "static"])
+def test_what_is_promised_holds_in_bad_conditions(seed, static):
     """One activation at a time, nothing acknowledged is lost, nothing runs twice; and all is well again afterwards."""
-    cluster = simulate(seed, 10)
+    cluster = simulate(seed, 10, static=static)
     assert cluster.clients.answered > 50
     assert cluster.ledger.activations > 10
 
@@ -66,7 +69,7 @@ def test_a_bug_is_seen_at_its_seed(monkeypatch, name):
     """Within seconds of the simulation's time."""
     BUGS[name].plant(monkeypatch)
     with pytest.raises(Broken):
-        simulate(BUGS[name].seed, 20)
+        simulate(BUGS[name].seed, 20, static=BUGS[name].variant == STATIC)
 
 
 @pytest.mark.stress
@@ -75,7 +78,7 @@ def test_a_bug_is_seen_at_its_seed(monkeypatch, name):
 def test_every_planted_bug_is_seen(monkeypatch, name):
     """At the seed that the page names, or at one of the next."""
     BUGS[name].plant(monkeypatch)
-    assert_seen(simulate, BUGS[name])
+    assert_seen(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
 
 
 def test_the_page_has_every_planted_bug():

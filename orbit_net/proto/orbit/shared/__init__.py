@@ -4,6 +4,7 @@
 # This file has been @generated
 
 __all__ = (
+    "ActorWaitProto",
     "AddressableLeaseProto",
     "AddressableReferenceProto",
     "ConnectionInfoRequestProto",
@@ -107,6 +108,36 @@ class NodeStatusProto(betterproto2.Enum):
 
 
 @dataclass(eq=False, repr=False)
+class ActorWaitProto(betterproto2.Message):
+    """
+    An edge of the wait-for graph: a method of one actor waits for an invocation of another.
+    """
+
+    caller: "AddressableReferenceProto | None" = betterproto2.field(1, betterproto2.TYPE_MESSAGE, optional=True)
+    """
+    The waiting actor.
+    """
+
+    callee: "AddressableReferenceProto | None" = betterproto2.field(2, betterproto2.TYPE_MESSAGE, optional=True)
+    """
+    The invoked actor.
+    """
+
+    queued: "bool" = betterproto2.field(3, betterproto2.TYPE_BOOL)
+    """
+    False: reported by the caller's node. True: reported by the callee's node, where the invocation has not started.
+    """
+
+    age: "float" = betterproto2.field(4, betterproto2.TYPE_DOUBLE)
+    """
+    Seconds since the caller sent the invocation; 0 if `queued`.
+    """
+
+
+default_message_pool.register_message("orbit.shared", "ActorWaitProto", ActorWaitProto)
+
+
+@dataclass(eq=False, repr=False)
 class AddressableLeaseProto(betterproto2.Message):
     """
     The right of one node to host one actor for a limited time.
@@ -166,7 +197,20 @@ class ConnectionInfoRequestProto(betterproto2.Message):
     Asks a node who it is.
     """
 
-    pass
+    source: "NodeIdProto | None" = betterproto2.field(100, betterproto2.TYPE_MESSAGE, optional=True)
+    """
+    The requesting node; absent for a client. This and the following fields are for GetConnectionInfo only.
+    """
+
+    activating: "list[AddressableReferenceProto]" = betterproto2.field(101, betterproto2.TYPE_MESSAGE, repeated=True)
+    """
+    Actors that the requesting node is about to activate under a static directory.
+    """
+
+    waits: "bool" = betterproto2.field(102, betterproto2.TYPE_BOOL)
+    """
+    Whether the response should contain the node's wait-for edges.
+    """
 
 
 default_message_pool.register_message("orbit.shared", "ConnectionInfoRequestProto", ConnectionInfoRequestProto)
@@ -188,6 +232,21 @@ class ConnectionInfoResponseProto(betterproto2.Message):
     )
     """
     Whether the node takes work; ACTIVE as well where it does not say.
+    """
+
+    hosted: "list[int]" = betterproto2.field(101, betterproto2.TYPE_UINT32, repeated=True)
+    """
+    Indexes into the request's `activating` of the actors that this node hosts: their invocations are forwarded to it.
+    """
+
+    stands_in: "bool" = betterproto2.field(102, betterproto2.TYPE_BOOL)
+    """
+    Whether this node hosts any actor in place of another node.
+    """
+
+    waits: "list[ActorWaitProto]" = betterproto2.field(103, betterproto2.TYPE_MESSAGE, repeated=True)
+    """
+    The wait-for edges of this node's actors, for deadlock detection.
     """
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 
 from orbit_net.errors import InvocationFailed, OrbitError
-from orbit_net.messaging import current_invocation, idempotent
+from orbit_net.messaging import idempotent
 
 __all__ = ["BEYOND", "ELSEWHERE", "Account"]
 
@@ -67,6 +67,6 @@ class Account:
                 raise InvocationFailed(f"{BEYOND}: {error}") from error
 
     async def _save(self, entries):
-        if not await self._database.save(self.reference, current_invocation().fence, entries, self):
+        if not await self._database.save(self.reference, self._ledger.fence_of(self), entries, self):
             raise InvocationFailed(ELSEWHERE)
         self.entries = entries

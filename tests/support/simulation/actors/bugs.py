@@ -10,6 +10,7 @@ from orbit_net.directory.incarnation import Incarnation
 from orbit_net.messaging import invoker
 from orbit_net.messaging.activation import Activation
 from orbit_net.messaging.actor_server import ActorServer
+from orbit_net.messaging.handover import Handover
 from orbit_net.messaging.in_flight import InFlight
 from orbit_net.messaging.introduction import Introduction
 from orbit_net.messaging.invocation_router import InvocationRouter
@@ -19,8 +20,10 @@ from orbit_net.messaging.mailbox import Mailbox
 from orbit_net.messaging.session import Session
 from support.mutation import Bug
 
-__all__ = ["BUGS", "Bug"]
+__all__ = ["BUGS", "STATIC", "Bug"]
 
+STATIC = "static"
+"""The variant of the bugs that only a static directory has."""
 
 BUGS = {
     # --- leases and their safe time
@@ -56,9 +59,7 @@ BUGS = {
     "an actor given to an earlier life is run": Bug(
         Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=4
     ),
-    "an actor is run by what is remembered": Bug(
-        InvocationRouter, "deliver", "(self._lookup.leased or not self.takes_actors)", "not self.takes_actors"
-    ),
+    "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(ownership, "place", "compare=[free, there]", "compare=[there]"),
     # --- deactivation
     "the place is given up before the last write": Bug(
@@ -77,6 +78,16 @@ BUGS = {
     "what came for a closing actor is forgotten": Bug(
         ActorServer, "_live", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=8
     ),
+    # --- the static directory
+    "a stand-in keeps the actors of a node that has returned": Bug(
+        Handover, "_peers_to_query", "return peers - self._cleared if", "return set() if True or", STATIC
+    ),
+    "a returned node does not wait for its stand-in": Bug(
+        Handover, "_keeps", "if self._actors.hosts(reference):", "if False:", STATIC
+    ),
+    "a stand-in reports that it is none": Bug(
+        Handover, "respond", "bool(self._standing_in or self._scans)", "False", STATIC
+    ),
     # --- retries
     "a method that may have run is asked again": Bug(
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
@@ -89,7 +100,7 @@ BUGS = {
     # --- chains and deadlines that travel
     "the chain does not travel": Bug(Invoker, "_attempt", "callers=chain_of(caller)", "callers=()"),
     "the chain is not looked at on its own node": Bug(
-        invoker, "_check_chain", "if caller is not None and", "if False and"
+        invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in"
     ),
     "the deadline does not travel": Bug(Introduction, "wire", "min(left, _LONGEST)", "_LONGEST"),
     "a method begins though its caller is late": Bug(Mailbox, "_is_due", "if now < turn.reply_to.until:", "if True:"),

@@ -29,7 +29,8 @@ class Calm:
         self._circles_are_refused()
         self._a_node_leaves()
         self._a_node_is_started_again()
-        self._etcd_is_away()
+        if self._cluster.etcd is not None:
+            self._etcd_is_away()
         self._a_storm_passes()
 
     def _end(self, operations, within=_SOON):

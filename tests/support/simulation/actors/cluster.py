@@ -23,15 +23,17 @@ _REST = 15.0
 class Cluster:
     """``members`` by name: those that host actors, and ``z``, which only asks. A context manager, as its world is."""
 
-    def __init__(self, seed, variant=None):
+    def __init__(self, seed, variant=None, *, static=False):
         self.world = world = World(seed)
-        self.variant = variant = variant or Variant.of(world.random)
+        self.variant = variant = variant or Variant.of(world.random, static=static)
         world.network.conditions = variant.network
         self.calm = False
         self.ledger = Ledger(self)
         self.database = Database(world, self.ledger.check_kept)
-        self.etcd = Etcd(self._host("etcd", 1 + variant.drift))
-        self.etcd.boot()
+        self.etcd = None
+        if not variant.static:
+            self.etcd = Etcd(self._host("etcd", 1 + variant.drift))
+            self.etcd.boot()
         names = [*"abcdefg"[: variant.nodes], "z"]
         self.members = {name: Member(self, self._host(name, 1 - variant.drift), hosts=name != "z") for name in names}
         for member in self.members.values():
@@ -51,7 +53,7 @@ class Cluster:
 
     def boot(self, host):
         """Start what runs on a host."""
-        (self.etcd if host is self.etcd.host else self.members[host.name]).boot()
+        self.members.get(host.name, self.etcd).boot()
 
     def ended(self, member):
         """A node has left its block: it is started again."""
@@ -65,5 +67,9 @@ class Cluster:
         self.troubles.end()
         self.database.slow = 0.0
         world.run(world.now + self.variant.etcd.lease + _REST)
+        if down := [host for host in world.hosts.values() if not host.up]:  # a slow drain has outlasted the faults
+            for host in down:
+                self.troubles.revive(host)
+            world.run(world.now + _REST)
         self.calm = True
         Calm(self).check()

@@ -25,6 +25,8 @@ class Ledger:
         self._cluster = cluster
         self._world = cluster.world
         self._fences = {}
+        self._numbers = {}  # of each activation, where the directory has no fences
+        self._alive = {}  # the host of each activation and its life, likewise
         self._running = {}
         self._begun = set()
         self._denied = set()
@@ -38,17 +40,38 @@ class Ledger:
 
     # --- turns -----------------------------------------------------------------------------------
 
+    def fence_of(self, account):
+        """Return the fence of an activation. A static directory has none, so activations are numbered here."""
+        if self._cluster.variant.static:
+            return self._numbers.setdefault(account, len(self._numbers) + 1)
+        return current_invocation().fence
+
+    @contextmanager
+    def _alone(self, reference, host, *, begins):
+        """Under a static directory, an activation starts only after the previous one was deactivated or killed."""
+        if begins and self._cluster.variant.static:
+            other, life = self._alive.get(reference, (host, None))
+            if other.up and other.lives == life:
+                self._broken(f"{reference} is activated on {host.name} while it is active on {other.name}")
+            self._alive[reference] = host, host.lives
+        try:
+            yield
+        finally:
+            if not begins:
+                self._alive.pop(reference, None)
+
     @contextmanager
     def hook(self, account, member, *, begins):
         """An activation begins, or ends."""
-        reference, fence = account.reference, current_invocation().fence
+        reference, fence = account.reference, self.fence_of(account)
         if begins:
             self.activations += 1
             before = self._fences.get(reference, 0)
             if fence <= before:
                 self._broken(f"{reference} begins under {fence} on {member.host.name}, and was under {before} before")
             self._fences[reference] = fence
-        with self._turn(reference, fence, member, "on_activate" if begins else "on_deactivate"):
+        name = "on_activate" if begins else "on_deactivate"
+        with self._alone(reference, member.host, begins=begins), self._turn(reference, fence, member, name):
             yield
 
     @contextmanager
@@ -63,7 +86,7 @@ class Ledger:
         operation = self._cluster.clients.operations.get(number)
         if self._cluster.calm and operation is not None and self._world.now > operation.ends + _LATE:
             self._broken(f"{operation} begins at {self._world.now:.3f}, when its client has gone")
-        with self._turn(account.reference, current_invocation().fence, member, number):
+        with self._turn(account.reference, self.fence_of(account), member, number):
             yield
 
     @contextmanager

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 
 import anyio
 
-from orbit_net.directory import EtcdNodeResolver
+from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
@@ -26,7 +27,7 @@ class Member:
         self.node = None
         self.stop = None
         """Set it for an end in good order."""
-        self._hosts = hosts
+        self.info = NodeInfo(NodeId(host.name), host.name, 1, NodeCapabilities(("Account",) if hosts else ()))
         self._open = False
 
     @property
@@ -39,21 +40,29 @@ class Member:
         self._open = False
         self.host.boot(self._live)
 
+    def _directory(self, connect):
+        cluster = self.cluster
+        if cluster.variant.static:
+            return nullcontext(StaticNodeResolver([one.info for one in cluster.members.values()], local=self.info.id))
+        return EtcdNodeResolver(Etcd.addresses, settings=cluster.variant.etcd, connector=connect)
+
     async def _live(self):
         variant, network = self.cluster.variant, self.cluster.world.network
         self.stop = anyio.Event()
         connect = partial(network.connect, self.host)
         try:
-            async with EtcdNodeResolver(Etcd.addresses, settings=variant.etcd, connector=connect) as directory:
+            async with self._directory(connect) as directory:
                 node = self.node = ActorNode(
                     NodeId(self.host.name), directory, settings=variant.links, actors=variant.actors, connector=connect
                 )
                 node.register(Account, factory=partial(Account, self))
                 async with node, Server([node.service]) as server:
                     network.serve(self.host, f"{self.host.name}:1", server.serve_stream)
-                    types = ("Account",) if self._hosts else ()
-                    await directory.join(NodeInfo(node.node_id, self.host.name, 1, NodeCapabilities(types)))
+                    if not variant.static:
+                        await directory.join(self.info)
                     self._open = True
+                    if variant.static:
+                        await node.announce()
                     await self.stop.wait()
                     await node.drain()
                     self._open = False

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from support.simulation.actors.cluster import Cluster
 from support.simulation.runs import command, retold, run_seeds
 
@@ -11,9 +13,9 @@ SECONDS = 30.0
 """Of bad luck in one run, which is one seed; then the next seed begins with new nodes."""
 
 
-def simulate(seed, seconds=SECONDS):
+def simulate(seed, seconds=SECONDS, *, static=False):
     """Run one cluster and return it; raises what breaks, with the end of the story and how to repeat it."""
-    with Cluster(seed) as cluster, retold(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"):
+    with Cluster(seed, static=static) as cluster, retold(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"):
         cluster.run(seconds)
         return cluster
 
@@ -29,12 +31,15 @@ def _count(cluster):
 
 
 def run(seed, runs, say=print):
-    """Run ``runs`` seeds from ``seed`` on; return whether everything held."""
+    """Run ``runs`` seeds from ``seed`` on with etcd, then with a static directory; return whether all held."""
     summary = (
         "{answered:,} invocations answered, {failed:,} failed; {turns:,} turns in {activations:,} activations, "
         "never two at once; nothing lost, and nothing run twice"
     )
-    return run_seeds(simulate, _count, summary, seed, runs, say)
+    return all(
+        run_seeds(partial(simulate, static=static), _count, f"{name}: {summary}", seed, runs, say)
+        for name, static in (("etcd", False), ("static", True))
+    )
 
 
 def main(arguments=None):

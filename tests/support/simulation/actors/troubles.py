@@ -34,6 +34,11 @@ class Troubles(Faults):
             self.drift,
             self.step_wall,
         )
+        if variant.static:
+            # A list presumes a peer dead after three connect timeouts of silence, so no fault lasts that long.
+            self.spans = (0.1, 0.3, 0.8)
+            others = (self.crash, self.kill, self.pause, self.stand_still, self.cut_from_others, self.reset)
+            self.kinds = (*[self.stop] * 6, *others, self.deactivate)
 
     def _span(self):
         return self._random.choice(self.spans) * self._random.uniform(0.9, 1.1) * self._cluster.variant.etcd.lease

@@ -25,10 +25,12 @@ _LINKS = LinkSettings(timeout=10.0, backoff=BackoffPolicy(initial=0.05, maximum=
 class Variant:
     """``trouble`` is the time between two faults on average, in leases.
 
-    The clock of etcd goes faster by ``drift``, and those of the nodes slower: so a lease ends early.
+    The clock of etcd goes faster by ``drift``, and those of the nodes slower: so a lease ends early. With ``static``
+    there is no etcd: the nodes share a list, and the lease is only the unit of time for faults.
     """
 
     nodes: int = 3
+    static: bool = False
     network: Conditions = _NETWORK
     trouble: float = 0.5
     drift: float = DRIFT
@@ -37,10 +39,11 @@ class Variant:
     links: LinkSettings = _LINKS
 
     @classmethod
-    def of(cls, random):
+    def of(cls, random, *, static=False):
         """Draw one."""
         idle = random.choice([0.5, 4.0, 300.0])
         return cls(
+            static=static,
             nodes=random.choice([2, 3, 4]),
             network=Conditions(loss=random.choice([0.0, 0.0, 0.05]), spread=random.choice([0.001, 0.001, 0.05])),
             trouble=random.choice([0.5, 1.0, 1.5]),
