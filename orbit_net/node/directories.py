@@ -12,13 +12,14 @@ import anyio
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.log_gate import OUTAGE, LogGate
+from orbit_net.model import NodeStatus
 from orbit_net.tasks import Signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from orbit_net.directory import ActorClaim, EtcdNodeResolver, NodeChange
-    from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus
+    from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 
 __all__ = ["JoinedDirectory", "PeerDirectory"]
 
@@ -186,10 +187,10 @@ class JoinedDirectory:
         stopped together. Actors have to end in order while the node has its lease, and that frees them all when it
         ends.
         """
-        self._patience = _LEAVING
+        self._patience = inf if status is NodeStatus.ACTIVE else _LEAVING
         if self._joined:
             try:
-                with anyio.move_on_after(self._patience):
+                with anyio.move_on_after(_LEAVING):
                     await self._resolver.set_status(status)
             except OrbitError as error:
                 _log.debug("the directory was not told %s: %s", status.name, error)

@@ -93,6 +93,8 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "max_mailbox": (Count(), "invocations that wait for one actor"),
         "deactivation": (_TIME, "for `on_deactivate`"),
         "cancel_lost": (Flag(), "cancel methods when the node loses its lease"),
+        "slow_turn": (_TIME, "a method that runs for longer is logged and shown by `status`"),
+        "max_turn": (_MAYBE, "a method that runs for longer is cancelled"),
     },
     "raft": {
         "election_timeout": (SpanRange(), "silence after which a leader is taken for lost"),

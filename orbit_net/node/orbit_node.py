@@ -22,6 +22,7 @@ from orbit_net.node.link_states import LinkStates
 from orbit_net.node.operator_service import OperatorService
 from orbit_net.node.parts import info_of, new_parts, new_transport, server_settings
 from orbit_net.node.readiness import LeaderWatch, Readiness, Stage
+from orbit_net.node.removal import watch_membership
 from orbit_net.node.shutdown import Shutdown
 from orbit_net.openable import close_in_turn, opening
 from orbit_net.raft import RaftService
@@ -204,6 +205,7 @@ class OrbitNode(Openable):
         self._tasks.start_soon(self._join, info)
         if self.raft is not None:
             self._tasks.start_soon(self._watch_raft, self.raft)
+            self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)
 
     async def _join(self, info: NodeInfo) -> None:
         with anyio.CancelScope() as self._joining:

@@ -72,6 +72,8 @@ class Readiness:
 
     def __init__(self, parts: NodeParts, registry: HealthRegistry, services: Iterable[str], news: Signal) -> None:
         self.stage = Stage.STARTING
+        self.removed: str | None = None
+        """The reason to report while the node is not a member of its Raft cluster."""
         self._parts = parts
         self._registry = registry
         self._names = (READINESS, OVERALL, "orbit", *services)
@@ -114,7 +116,9 @@ class Readiness:
             return [self.stage.value]
         raft, failure = self._parts.raft, self.failure()
         found = [str(failure)] if failure is not None else []
-        if raft is not None and self._is_leaderless(raft):
+        if self.removed is not None:
+            found.append(self.removed)
+        elif raft is not None and self._is_leaderless(raft):
             found.append("no leader of Raft is known")
         if trouble := self._parts.directory.trouble:
             found.append(trouble)

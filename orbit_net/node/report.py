@@ -142,8 +142,11 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     for (side, kind, _, outcome), spread in invocations:
         if side == "server":
             outcomes[kind][outcome] += sum(_spread(spread).counts)
+    slow: defaultdict[str, list[str]] = defaultdict(list)
+    for reference, method, seconds in server.slow_turns():
+        slow[reference.addressable_type].append(f"{reference}.{method} has been running for {seconds:.0f} s")
     return [
-        ActorReport(type=kind, active=active[kind], invocations=dict(outcomes[kind]))
+        ActorReport(type=kind, active=active[kind], invocations=dict(outcomes[kind]), slow_turns=slow[kind][:10])
         for kind in sorted(server.addressable_types)
     ]
 

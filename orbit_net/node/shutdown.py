@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net.errors import OrbitError, ProposalDropped
+from orbit_net.model import NodeStatus
+from orbit_net.node.peer_probe import peer_statuses
 from orbit_net.node.readiness import Readiness, Stage
 
 if TYPE_CHECKING:
@@ -25,14 +27,21 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 _PAUSE: Final = 0.05
 """Seconds until leadership is offered again: about a heartbeat."""
+_POLL: Final = 0.2
+"""Seconds between two requests for the status of peers that are shutting down."""
+_SIGNAL_SKEW: Final = 1.0
+"""Seconds by which the signals of nodes that are stopped together may differ."""
+_LAST_CALLS: Final = 0.1
+"""The share of ``drain.calls`` that is always left for the server's own drain."""
 
 
 class Shutdown:
     """Has a node leave with nothing lost, in the order of Orbit's documentation.
 
     First it is not ready any more, so that nobody new comes. Leadership of Raft and actors go to other nodes, which
-    needs the server and the directory. Then open calls end, and only then is anything closed. A step that takes longer
-    than its limit, or fails, is left at that.
+    needs the server and the directory. The node then stays up for peers that are shutting down too, because their
+    ``on_deactivate`` may need its Raft vote or its participants. Then open calls end, and only then is anything closed.
+    A step that takes longer than its limit, or fails, is left at that.
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
@@ -50,10 +59,19 @@ class Shutdown:
             with anyio.CancelScope() as self._scope:
                 if limits.notice:
                     await self._step("notice", inf, lambda: anyio.sleep(limits.notice))
+                self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
                 if self._parts.raft is not None:
                     await self._step("leadership", limits.leadership, self._hand_over_leadership)
-                await self._step("actors", limits.actors, self._parts.actors.drain)
-                await self._step("calls", inf, lambda: self._server.drain(limits.calls))
+                end = anyio.current_time() + limits.actors + limits.calls
+                reserve = _LAST_CALLS * limits.calls
+
+                def left() -> float:
+                    return max(0.0, end - reserve - anyio.current_time())
+
+                if not await self._step("actors", limits.actors, self._parts.actors.drain):
+                    await self._step("slow actors", left(), lambda: self._evict(limits.calls / 2))
+                await self._step("peers", left(), self._wait_for_peers)
+                await self._step("calls", inf, lambda: self._server.drain(min(limits.calls, left() + reserve)))
         finally:
             self._readiness.enter(Stage.GONE)
 
@@ -63,7 +81,8 @@ class Shutdown:
             self._scope.cancel()
         self._server.close()
 
-    async def _step(self, name: str, limit: float, action: Callable[[], Awaitable[object]]) -> None:
+    async def _step(self, name: str, limit: float, action: Callable[[], Awaitable[object]]) -> bool:
+        """Run one step; return whether it finished."""
         node, began = self._parts.node_id, anyio.current_time()
         extra = {"node": str(node), "step": name}
         reason = f"took longer than {limit:g} s"
@@ -71,16 +90,38 @@ class Shutdown:
             with anyio.move_on_after(limit):
                 await action()
                 _log.info("%s leaves: %s done in %.2f s", node, name, anyio.current_time() - began, extra=extra)
-                return
+                return True
         except OrbitError as error:
             reason = f"failed: {error}"
         _log.warning("%s leaves: %s %s; it goes on without", node, name, reason, extra=extra)
+        return False
+
+    async def _evict(self, grace: float) -> None:
+        """Deactivate the remaining actors and complete the drain; meanwhile the node forwards for all the others."""
+        await self._parts.actors.actors.evict(grace)
+        await self._parts.actors.drain()
+
+    async def _wait_for_peers(self) -> None:
+        self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
+        raft, started = self._parts.raft, anyio.current_time()
+        voters = [] if raft is None else raft.get_cluster_nodes()
+        while True:
+            statuses = await peer_statuses(self._parts)
+            active = sum(statuses.get(voter) is NodeStatus.ACTIVE for voter in voters)
+            # Leaving now would take the majority from the rest, whose signals may be on their way.
+            early = 0 < active <= len(voters) // 2 and anyio.current_time() < started + _SIGNAL_SKEW
+            if not early and NodeStatus.DRAINING not in statuses.values():
+                return
+            await anyio.sleep(_POLL)
 
     async def _hand_over_leadership(self) -> None:
         raft = self._parts.raft
         assert raft is not None
         while raft.is_leader():
-            successors = _successors(raft)
+            statuses = await peer_statuses(self._parts)
+            successors = [
+                node for node in _successors(raft) if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE
+            ]
             if not successors:
                 return
             for successor in successors:

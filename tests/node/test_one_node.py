@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 from orbit_net.client import Channel, ChannelSettings
-from orbit_net.errors import ConfigurationError, RpcError, StorageError
+from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError
 from orbit_net.model import AddressableReference, NodeId, key_of
 from orbit_net.node import NodeConfig, OrbitNode, operator_service
 from orbit_net.node.readiness import Stage
@@ -152,7 +152,7 @@ async def test_the_end_by_a_signal(caplog):
         await node.run()
         assert node.stage is Stage.GONE
     steps = [record.step for record in caplog.records if hasattr(record, "step")]
-    assert steps == ["leadership", "actors", "calls"]
+    assert steps == ["leadership", "actors", "peers", "calls"]
     assert caplog.records[-1].getMessage() == "default:a has ended"
 
 
@@ -180,14 +180,18 @@ async def test_a_second_signal():
 
 async def test_a_step_that_takes_too_long(caplog):
     """Its limit is over, the log says so, and the next step begins."""
-    node = OrbitNode(config(drain={"actors": "20ms"}))
+    node = OrbitNode(config(drain={"actors": "20ms", "calls": "100ms"}))
     begun = anyio.Event()
+
+    async def sleep():
+        with pytest.raises(ConnectionLost, match="its node is shutting down"):
+            await node.actors.ref("Sleeper", "x").invoke("sleep")
 
     node.register(Sleeper, factory=lambda _: Sleeper(begun))
     with anyio.fail_after(HANG):
         async with node, anyio.create_task_group() as tasks:
             await node.wait_ready()
-            tasks.start_soon(node.actors.ref("Sleeper", "x").invoke, "sleep")
+            tasks.start_soon(sleep)
             await begun.wait()
             await node.drain()
             tasks.cancel_scope.cancel()

@@ -68,6 +68,9 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
     yield "phase", state(phase_name(report.phase))
     for reason in report.not_ready:
         yield "not ready", Cell(reason, tone=Tone.WARNING)
+    for actors in report.actors:
+        for turn in actors.slow_turns:
+            yield "slow turn", Cell(turn, tone=Tone.WARNING)
     if (raft := report.raft) is not None:
         yield "role", Cell(f"{raft.role} in term {raft.term}, led by {raft.leader or 'nobody'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))

@@ -38,6 +38,7 @@ class NodeFigures:
     """Whether it has ever answered here."""
     phase: str = ""
     not_ready: Sequence[str] = ()
+    slow_turns: Sequence[str] = ()
     uptime: float | None = None
     role: str | None = None
     term: int | None = None
@@ -106,6 +107,7 @@ def _node(sighting: Sighting, leading: RaftReport | None, now: float) -> NodeFig
         was_heard=True,
         phase=phase_name(report.phase),
         not_ready=report.not_ready,
+        slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         uptime=known(report.uptime),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),

@@ -101,6 +101,11 @@ class ActorReport(betterproto2.Message):
     Invocations that have ended, by their outcome.
     """
 
+    slow_turns: "list[str]" = betterproto2.field(4, betterproto2.TYPE_STRING, repeated=True)
+    """
+    The methods that have been running for longer than `actors.slow_turn`: the ten oldest, as text.
+    """
+
 
 default_message_pool.register_message("orbit.node", "ActorReport", ActorReport)
 
