@@ -210,6 +210,7 @@ def environment_of(name, pod):
     return variables
 
 
+@pytest.mark.slow
 def test_the_schema(objects):
     """Each object is as the API of Kubernetes has it, without a field that it does not know."""
     schemas = pytest.importorskip("kubernetes_validate")

@@ -273,7 +273,7 @@ async def test_a_disk_that_hangs():
 async def test_a_log_that_cannot_be_read(tmp_path):
     """Entering fails with it, and nothing is left open."""
     (tmp_path / "manifest").write_bytes(b"x" * 5_000)
-    with pytest.raises(StorageError, match="manifest is damaged"):
+    with pytest.raises(StorageError, match="not recognised as part of a transaction log"):
         async with TransactionCoordinator(HERE, Actors(), log=DiskLog(tmp_path)):
             raise AssertionError("entered")
 
