@@ -46,7 +46,8 @@ async def test_from_actor_to_actor():
         with recorded() as (tracer, finished):
             with tracer.start_as_current_span("caller"):
                 assert await caller.ref("Relay", first).invoke("tell", [second]) == 2
-            await until(lambda: len(finished()) == 6)
+            # A node's first activation also queries its peers, which has spans of its own.
+            await until(lambda: sum("Relay.tell" in span.name for span in finished()) == 5)
     spans = finished()
     rerouted = named(spans, "Reroute.Relay.tell")
     assert parents(spans, rerouted) == ["Reroute.Relay.tell", "Invoke.Relay.tell", "caller"]
