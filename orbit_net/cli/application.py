@@ -29,6 +29,7 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final = {
+    "backup": Command("orbit_net.cli.backup", "back up the keys and the transactional state of a cluster"),
     "bench": Command("orbit_net.cli.bench", "put load on a server, and measure how well it bears it"),
     "call": Command("orbit_net.cli.call", "call a method of any server"),
     "codec": Command("orbit_net.cli.codec", "look at the compiled codec", is_plain=True),
@@ -39,10 +40,12 @@ COMMANDS: Final = {
     "invoke": Command("orbit_net.cli.invoke", "have an actor run a method"),
     "kv": Command("orbit_net.cli.kv", "read, write and watch the keys of a cluster, or of an etcd"),
     "list": Command("orbit_net.cli.list", "list the services of a server, or the methods of a service"),
-    "members": Command("orbit_net.cli.members", "list, add and remove the members of a cluster"),
+    "members": Command(
+        "orbit_net.cli.members", "list, add and remove the members of a cluster, and recover from their loss"
+    ),
     "move-leader": Command("orbit_net.cli.move_leader", "have the leader of a cluster hand over"),
     "serve": Command("orbit_net.cli.serve", "run a node, or the services of a module"),
-    "snapshot": Command("orbit_net.cli.snapshot", "save all keys of a cluster"),
+    "snapshot": Command("orbit_net.cli.snapshot", "save all keys of a cluster; check and restore backups"),
     "status": Command("orbit_net.cli.status", "show the nodes of a cluster, and what is wrong with them"),
     "top": Command("orbit_net.cli.top", "show a cluster live"),
     "tx": Command("orbit_net.cli.tx", "list transactions of a node, and end those in doubt"),

@@ -1,24 +1,26 @@
-"""``orbit-net snapshot``: all keys of a cluster, in a file."""
+"""``orbit-net snapshot``: saving the keys of a cluster, and checking and restoring backups."""
 
 import json as json_format
-import sys
 from pathlib import Path
 from typing import Annotated
 
 import anyio
 import typer
 
+from orbit_net.cli.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
 from orbit_net.cli.connection import ConnectionOptions
 from orbit_net.cli.etcd_session import ClusterTarget, any_member
-from orbit_net.cli.failure import Failure
 from orbit_net.cli.parameters import Json
-from orbit_net.keyspace import read_backup
+from orbit_net.node import NodeConfig
+from orbit_net.node.homes.recovery import BUMP
+from orbit_net.node.homes.recovery import restore as restore_folder
+from orbit_net.printable import printable
 from orbit_net.proto.etcdserverpb import SnapshotRequest
 from orbit_net.proto.etcdserverpb.services import MaintenanceStub
 
 __all__ = ["app"]
 
-app = typer.Typer(no_args_is_help=True, help="Save all that a member of a cluster holds.")
+app = typer.Typer(no_args_is_help=True, help="Save the keys of a cluster; check and restore backups.")
 
 File = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 
@@ -27,7 +29,8 @@ File = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 def save(target: ClusterTarget, file: File, *, connection: ConnectionOptions, json: Json = False) -> None:
     """Save the keys of a cluster, with their history and leases, as one member has them now.
 
-    FILE is there when it is whole, and not before. That of an etcd is etcd's own: etcdctl restores it.
+    FILE is there when it is whole, and not before. That of an etcd is etcd's own: etcdctl restores it. It has no
+    transactional state: 'orbit-net backup' saves that too.
 
     Example::
 
@@ -41,40 +44,46 @@ def save(target: ClusterTarget, file: File, *, connection: ConnectionOptions, js
 
 
 async def _save(target: str, file: Path, connection: ConnectionOptions) -> int:
-    part, size = file.with_name(f"{file.name}.part"), 0
+    size = 0
     async with any_member(target, connection) as channel:
-        try:
-            with part.open("wb") as writing:
-                async for piece in MaintenanceStub(channel, **connection.for_calls()).snapshot(SnapshotRequest()):
-                    size += writing.write(piece.blob)
-                    if sys.stderr.isatty():
-                        print(f"\r{size / 1e6:.1f} MB", end="", file=sys.stderr, flush=True)
-            part.replace(file)
-        except OSError as error:
-            raise Failure(f"{file} cannot be written: {error.strerror or error}") from error
-        finally:
-            part.unlink(missing_ok=True)
-            if sys.stderr.isatty():
-                print(file=sys.stderr)
+        with replacing(file) as writing, Progress("saving") as progress:
+            async for piece in MaintenanceStub(channel, **connection.for_calls()).snapshot(SnapshotRequest()):
+                size += writing.write(piece.blob)
+                progress.update(size)
     return size
 
 
 @app.command()
 def status(file: File, *, json: Json = False) -> None:
-    """Check a file that was saved of a cluster of ours, and tell what is in it.
+    """Verify a file of 'snapshot save' or 'backup', and print what it holds.
 
     Example::
 
         orbit-net snapshot status keys.snapshot
     """
-    try:
-        keyspace = read_backup(file)
-    except OSError as error:
-        raise Failure(f"{file} cannot be read: {error.strerror or error}") from error
-    known = {
-        "revision": keyspace.revision,
-        "keys": keyspace.versions.count(b"", None),
-        "leases": len(keyspace.leases.seconds),
-        "size": file.stat().st_size,
-    }
-    print(json_format.dumps(known) if json else ", ".join(f"{name} {value}" for name, value in known.items()))
+    known = summary(read_file(file)) | {"size": file.stat().st_size}
+    print(json_format.dumps(known) if json else as_line(known))
+
+
+@app.command()
+def restore(file: File, *, config: ConfigFile = None, bump_revision: Bump = BUMP, json: Json = False) -> None:
+    """Restore a file of 'backup' or 'snapshot save' into the empty data folder of a stopped node.
+
+    Run it for every node in [peers], with the same file and options, and then start them. Their names, addresses and
+    number may differ from those of the saved cluster.
+
+    Example::
+
+        orbit-net snapshot restore cluster.backup --config a.toml
+    """
+    node = NodeConfig.load(config)
+    backup = read_file(file)
+    with Progress(f"writing {node.folder}"):
+        states = restore_folder(backup, node, bump=bump_revision)
+    known = summary(backup) | {"states": states}
+    if json:
+        print(json_format.dumps({"node": node.node.name, "folder": node.folder, **known}))
+        return
+    print(printable(f"Restored {node.node.name} in {node.folder}: {as_line(known)}"))
+    if not backup.sections:
+        print("The file has no transactional state. If the program has any, run 'orbit-net members accept-loss'")

@@ -38,7 +38,8 @@ def run(
 ) -> int:
     """Show the nodes of a cluster, what is wrong with them, their links and their actors.
 
-    One node is enough: the others are found by what it reports. The exit status is 1 if a node does not answer.
+    One node is enough: the others are found by what it reports. The exit status is 1 if a node does not answer
+    or is degraded.
 
     Example::
 
@@ -47,7 +48,7 @@ def run(
     """
     found = anyio.run(_ask, targets, connection, interval, patience)
     print_overview(found, json=json)
-    return 0 if all(node.answers for node in found.nodes) else 1
+    return 0 if all(node.answers and not node.degraded for node in found.nodes) else 1
 
 
 def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:

@@ -8,8 +8,12 @@ import anyio
 import typer
 
 from orbit_net.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net.cli.etcd_session import any_member
 from orbit_net.cli.failure import Failure
+from orbit_net.cli.homes import ask_homes
 from orbit_net.cli.parameters import Json, Target
+from orbit_net.errors import RpcError
+from orbit_net.model import NodeId
 from orbit_net.printable import printable
 from orbit_net.proto.orbit.node import (
     ListTransactionsRequest,
@@ -18,6 +22,10 @@ from orbit_net.proto.orbit.node import (
     ResolveTransactionRequest,
 )
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.proto.orbit.transactions import TransactionStatusRequest
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.transactions import TransactionId
+from orbit_net.transactions.convert import TransactionIdConverter, TransactionStateConverter
 
 __all__ = ["app"]
 
@@ -76,6 +84,43 @@ def show(target: Target, identity: Identity, connection: ConnectionOptions, *, j
 
 
 @app.command()
+def outcome(target: Target, identity: Identity, connection: ConnectionOptions, *, json: Json = False) -> None:
+    """Print what each node of the cluster knows of a transaction that has not ended on TARGET.
+
+    If its coordinator is lost and any node has committed it, resolve it with --commit, and otherwise with --abort.
+
+    Example::
+
+      orbit-net tx outcome --plaintext localhost:50051 3f2a
+    """
+    states = anyio.run(_outcomes, target, connection, _find(target, connection, identity)[0])
+    lines = "\n".join(f"{node}: {state}" for node, state in states.items())
+    print(json_format.dumps(states) if json else printable(lines, "\n"))
+
+
+async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTransactionReport) -> dict[str, str]:
+    homes = await ask_homes(target, connection)
+    coordinator = homes.find(report.coordinator) or NodeId(report.coordinator, homes.view.node.namespace)
+    identity = TransactionIdConverter.to_proto(TransactionId(report.transaction_id, coordinator, report.created_at))
+    states = {}
+    for node, address in sorted(homes.addresses.items()):
+        try:
+            async with any_member(address, connection) as channel:
+                stub = TransactionServiceStub(channel, **connection.for_calls())
+                answer = await stub.get_transaction_status(
+                    TransactionStatusRequest(transaction_id=identity), timeout=connection.connect_timeout
+                )
+        except (Failure, RpcError):
+            states[node.key] = "no answer"
+        else:
+            state = answer.state if answer.found else None
+            states[node.key] = (
+                "unknown" if state is None else TransactionStateConverter.from_proto(state).kind.name.lower()
+            )
+    return states
+
+
+@app.command()
 def resolve(
     target: Target,
     identity: Identity,
@@ -86,8 +131,8 @@ def resolve(
 ) -> None:
     """End a transaction in doubt on a node, when its coordinator will not come back. The actors are free then.
 
-    Nobody knows what the participants on other nodes were told: ask them first, and give all the same word. A
-    coordinator that answers has the last word, and this is refused.
+    Nobody knows what the participants on other nodes were told: ask them with 'tx outcome' first, and give all the
+    same word. A coordinator that answers has the last word, and this is refused.
 
     Example::
 

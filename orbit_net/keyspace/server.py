@@ -91,6 +91,7 @@ class KeyspaceServer(Openable):
         self._members = MemberList(consensus, addresses, "http" if tls is None else "https")
         self._route = LeaderRoute(consensus, self._members, factory)
         guard, members, route = Guard(security), self._members, self._route
+        self._cluster = ClusterService(guard, consensus, keyspace, route, members)
         self.services: list[Service] = [
             KeyValueService(guard, keyspace, route, members, config.max_size),
             WatchService(guard, keyspace, self._watches, members, self._news, config.progress_interval),
@@ -98,7 +99,7 @@ class KeyspaceServer(Openable):
                 guard, keyspace, route, members, self._lessor, least=config.least_lease, random=random or Random()
             ),
             MaintenanceService(guard, consensus, keyspace, route, members, max_size=config.max_size),
-            ClusterService(guard, consensus, keyspace, route, members),
+            self._cluster,
         ]
         """``KV``, ``Watch``, ``Lease``, ``Maintenance`` and ``Cluster`` of ``etcdserverpb``."""
 

@@ -40,8 +40,8 @@ class NodeConfig:
     """All that a node is told before it begins. :meth:`load` reads it from a file and the environment.
 
     ``peers`` are the nodes of the cluster by their names, this one among them, and where each is reached. They are the
-    members of Raft, the list of the static directory, and the nodes that have the participants of transactions:
-    whose state is on a node's disk does not move. Without any, the node is alone.
+    first members of Raft, the list of the static directory, and the first homes of transactional state. Without any,
+    the node is alone.
 
     ``participants``, and what only a program can say of ``security`` and ``server``, a file does not set; the other
     settings are those of the parts, each explained where it is defined. Raises :class:`ConfigurationMistakes` for what

@@ -62,7 +62,7 @@ class OperatorService(OperatorServiceBase):
         self._gate = MemberGate(None, security=security)
         self._began = time.monotonic()
 
-    def _check(self, *, changes: bool) -> None:
+    def check(self, *, changes: bool) -> None:
         """Refuse with PERMISSION_DENIED who may not ask."""
         call = current_call()
         reason = self._gate.authorize(call, call.peer)
@@ -74,16 +74,16 @@ class OperatorService(OperatorServiceBase):
     def _is_member(self, peer: Peer) -> bool:
         security = self._parts.config.security
         # Any client may have a certificate of the same authority.
-        return security is None or any(security.proves(peer, info.id) for info in self._parts.homes.nodes)
+        return security is None or any(security.proves(peer, node) for node in self._parts.homes.addresses)
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Tell how the node is now."""
-        self._check(changes=False)
+        self.check(changes=False)
         return report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
 
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""
-        self._check(changes=False)
+        self.check(changes=False)
         now = time.time()  # once: ages that are of different moments would be out of order
         found = self._doubtful(now)
         if not request.in_doubt:
@@ -107,7 +107,7 @@ class OperatorService(OperatorServiceBase):
 
     async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
         """End a transaction in doubt; NOT_FOUND where it is not, FAILED_PRECONDITION where its coordinator answers."""
-        self._check(changes=True)
+        self.check(changes=True)
         participants = self._parts.transactions.participants
         found = [identity for identity in participants.doubtful if identity.id == request.transaction_id.lower()]
         if not found:
@@ -125,7 +125,7 @@ class OperatorService(OperatorServiceBase):
 
     async def drain(self, request: DrainRequest) -> DrainResponse:
         """Have the node leave, as a signal does."""
-        self._check(changes=True)
+        self.check(changes=True)
         self._leave()
         return DrainResponse()
 
@@ -136,6 +136,7 @@ def _open(
     return OpenTransactionReport(
         transaction_id=identity.id,
         coordinator=identity.coordinator.key,
+        created_at=identity.created_at,
         role=role,
         phase=phase,
         age=max(0.0, now - identity.created_at / 1_000),

@@ -18,6 +18,7 @@ from orbit_net.extras import install_command
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
 from orbit_net.node.config import NodeConfig
 from orbit_net.node.directories import PeerDirectory
+from orbit_net.node.homes.service import HomesService
 from orbit_net.node.link_states import LinkStates
 from orbit_net.node.operator_service import OperatorService
 from orbit_net.node.parts import info_of, new_parts, new_transport, server_settings
@@ -88,6 +89,8 @@ class OrbitNode(Openable):
         self.health = HealthRegistry()
         self._links = LinkStates()
         self._readiness = Readiness(parts, self.health, service_names(services), news)
+        self._operators = OperatorService(parts, self._readiness, self._links, self.leave)
+        self._homes_service = HomesService(parts, self._operators)
         self.server = self._new_server(services, interceptors)
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
@@ -104,7 +107,8 @@ class OrbitNode(Openable):
             self.transactions.service,
             OrbitHealthService(self.health),
             GrpcHealthService(self.health),
-            OperatorService(self._parts, self._readiness, self._links, self.leave),
+            self._operators,
+            self._homes_service,
             *services,
         ]
         if self.raft is not None:
@@ -156,10 +160,10 @@ class OrbitNode(Openable):
     def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
         """Have actors of a type take part in transactions; see :meth:`TransactionNode.register`.
 
-        They live on the peers of the configuration, which all have to know the same types.
+        Their state is stored on the nodes that founded the cluster. All nodes have to register the same types.
         """
         self.transactions.register(actor_type, behaviour)
-        self._parts.homes.host_also(actor_type)
+        self._parts.homes.host(actor_type)
 
     # --- life --------------------------------------------------------------------------------------
 
@@ -189,19 +193,21 @@ class OrbitNode(Openable):
                 await self._parts.keyspace.open()
             await self.raft.start(new_transport(self.config))
         # The logs are read before anybody is answered. What is opened last is closed first, as actors have to be.
-        await self.transactions.open()
+        await self._parts.homes.open(self.transactions)
         await self.server.open()
         await self.actors.open()
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
-        await self._parts.homes.join(info)
+        self._parts.homes.address = info.target
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # at once, for there is nobody to wait for
         if self._parts.keyspace is not None:
             self._parts.keyspace.update_node_address(self.node_id, info.target)
         _log.info("%s listens on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
         self._tasks.start_soon(self._readiness.run)
+        for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
+            self._tasks.start_soon(task)
         self._tasks.start_soon(self._join, info)
         if self.raft is not None:
             self._tasks.start_soon(self._watch_raft, self.raft)
@@ -210,6 +216,7 @@ class OrbitNode(Openable):
     async def _join(self, info: NodeInfo) -> None:
         with anyio.CancelScope() as self._joining:
             await self.directory.join(info)
+            await self._parts.homes.wait_checked()
         if self.stage is Stage.STARTING:
             self._readiness.enter(Stage.SERVING)
             await self.actors.announce()
@@ -229,7 +236,7 @@ class OrbitNode(Openable):
         closers = [self._tasks.close, self.actors.aclose]
         if not isinstance(self.directory, PeerDirectory):
             closers.append(self.directory.aclose)
-        closers += [self.server.aclose, self.transactions.aclose]
+        closers += [self.server.aclose, self.transactions.aclose, self._parts.homes.aclose]
         if self._parts.keyspace is not None:
             closers.append(self._parts.keyspace.aclose)
         if self.raft is not None:

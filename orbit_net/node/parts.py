@@ -15,6 +15,7 @@ from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.net import parse_target
 from orbit_net.net.address import TcpAddress
 from orbit_net.node.directories import JoinedDirectory, PeerDirectory
+from orbit_net.node.homes import HomeDirectory
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus
 from orbit_net.server import ServerSettings
 from orbit_net.transactions import TransactionNode
@@ -34,20 +35,21 @@ _SILENCE = 10.0
 
 @dataclass(frozen=True, slots=True)
 class NodeParts:
-    """What a node consists of, beside its server. ``homes`` says where the participants of transactions live.
+    """The parts of a node, except its server.
 
-    These stay where they are whatever becomes of a node, for their state is on its disk: so it is a list that never
-    changes, also beside a directory that moves actors.
+    ``directory`` places actors. ``homes`` places the participants of transactions, whose state is on one node's disk
+    and moves only by an operator's command.
     """
 
     config: NodeConfig
     directory: PeerDirectory | JoinedDirectory
-    homes: PeerDirectory
+    homes: HomeDirectory
     actors: ActorNode
     transactions: TransactionNode
     raft: RaftConsensus | None
     keyspace: KeyspaceServer | None
     metrics: Metrics
+    state_machine: StateMachine | IncrementalStateMachine | None
 
     @property
     def node_id(self) -> NodeId:
@@ -57,8 +59,7 @@ class NodeParts:
     @property
     def address(self) -> str:
         """Where others reach it; empty before it listens."""
-        own = next((info for info in self.homes.nodes if info.id == self.node_id), None)
-        return "" if own is None else own.target
+        return self.homes.addresses[self.node_id]
 
 
 def new_parts(
@@ -71,10 +72,11 @@ def new_parts(
     """Make the parts; nothing is opened. Raises :class:`ConfigurationError`."""
     node_id, transport, security = config.node_id, config.transport, config.security
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
-    directory, homes = _new_directory(config, peers), PeerDirectory(peers, node_id)
-    raft, keyspace = _new_raft(config, state_machine, handlers)
+    directory = _new_directory(config, peers)
+    raft, keyspace, machine = _new_raft(config, state_machine, handlers)
+    homes = HomeDirectory(config, raft)
     links = LinkSettings(timeout=transport.request_timeout, connect_timeout=transport.connect_timeout)
-    return NodeParts(
+    parts = NodeParts(
         config=config,
         directory=directory,
         homes=homes,
@@ -91,7 +93,12 @@ def new_parts(
         raft=raft,
         keyspace=keyspace,
         metrics=metrics,
+        state_machine=machine,
     )
+    homes.guard(parts.transactions)
+    if keyspace is not None:
+        keyspace._cluster.removal_objection = homes.removal_objection  # noqa: SLF001 - not public
+    return parts
 
 
 def _folder(config: NodeConfig, name: str) -> Path | None:
@@ -102,13 +109,13 @@ def _new_raft(
     config: NodeConfig,
     state_machine: StateMachine | IncrementalStateMachine | None,
     handlers: Iterable[RaftEventHandler],
-) -> tuple[RaftConsensus | None, KeyspaceServer | None]:
-    """Return the node's part in Raft, and the key space that it replicates unless a program has its own state."""
+) -> tuple[RaftConsensus | None, KeyspaceServer | None, StateMachine | IncrementalStateMachine | None]:
+    """Return the node's Raft, the server of the key space unless a program has its own state, and the state machine."""
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
         reason = "is the directory already" if config.has_raft else "is not there: say node.raft = true"
         raise ConfigurationError(f"a state machine of your own needs Raft, and that {reason}")
     if not config.has_raft:
-        return None, None
+        return None, None, None
     namespace, folder = config.node.namespace, _folder(config, "raft")
     keyspace = Keyspace()
     raft = RaftConsensus(
@@ -121,8 +128,8 @@ def _new_raft(
         security=config.security,
     )
     if state_machine is not None:
-        return raft, None
-    return raft, KeyspaceServer(raft, keyspace, addresses=_addresses(config))
+        return raft, None, state_machine
+    return raft, KeyspaceServer(raft, keyspace, addresses=_addresses(config)), keyspace
 
 
 def _addresses(config: NodeConfig) -> dict[NodeId, str]:

@@ -133,7 +133,7 @@ class Readiness:
     def failure(self) -> OrbitError | None:
         """Return what only a new start can help against."""
         transactions = self._parts.transactions
-        return transactions.participants.failure or transactions.coordinator.failure
+        return transactions.participants.failure or transactions.coordinator.failure or self._parts.homes.failure
 
     async def run(self) -> None:
         """Look whenever there are news, and now and then."""

@@ -40,7 +40,7 @@ from orbit_net.transactions.transaction_id import TransactionId
 from orbit_net.transactions.waiter import Waiter
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
     from random import Random
 
     from orbit_net.model import AddressableReference, NodeId
@@ -101,6 +101,7 @@ class TransactionCoordinator(Openable):
         self._latest_ms = 0
         self._odd = LogGate(OUTAGE)
         self._waiters: dict[TransactionId, Waiter] = {}
+        self._before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
 
     # --- life ------------------------------------------------------------------------------------
 
@@ -166,7 +167,7 @@ class TransactionCoordinator(Openable):
         :class:`TransactionRefused` when too many are under way. Cancellation: none is begun.
         """
         votes = None if timeout is None else duration("timeout", timeout)
-        await anyio.lowlevel.checkpoint()
+        await self._before_begin()
         self._check()
         number = self._core.next_number()
         now_ms = None

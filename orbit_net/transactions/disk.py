@@ -35,11 +35,11 @@ _PIECE: Final = 64
 
 _DECISIONS_LOST: Final = (
     "Nobody may guess how the transactions in it end, so do not use an older copy: move the directory away and start "
-    "with a new one. Participants in doubt will say so, and DurableParticipants.resolve() ends it for them"
+    "with a new one. Participants in doubt will say so, and 'orbit-net tx resolve' ends it for them"
 )
 _VOTES_LOST: Final = (
-    "Only this directory has the states of its actors, and an older copy lacks what was committed since: with one, "
-    "compare it with what the other participants of its last transactions have before anybody uses it"
+    "Only this directory has the states of its actors, and an older copy lacks what was committed since. Move the "
+    "directory away: a node then rejects its accounts until 'orbit-net members accept-loss' or a restore of the cluster"
 )
 
 
@@ -139,6 +139,11 @@ class _DiskRecords:
         with self._lock:
             self._log.append([encode_record(record) for record in records])
             self._content.write(records)
+
+    @property
+    def log_id(self) -> int:
+        """The random ID that the log got when it was created; 0 before ``load()``."""
+        return self._log.log_id
 
     @property
     def checkpoint_due(self) -> bool:

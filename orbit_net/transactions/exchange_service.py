@@ -219,6 +219,9 @@ class _Session:
         participants = calls.participants
         if not isinstance(participants, DurableParticipants) or not participants.serving:
             return False
+        admission = participants._admission  # noqa: SLF001 - same package
+        if admission is not None and not admission.verified:
+            return False  # a call can wait for the verification
         try:
             message = calls.gate.read_at_once(caller, request.message, participants, calls.coordinator)
             orders = None if message is None else _orders(message, request.targets)

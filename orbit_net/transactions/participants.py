@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, Self
 import anyio
 
 from orbit_net.containment import let_through
-from orbit_net.errors import ClusterError, ConfigurationError, OrbitError, StorageError, TransactionRefused
+from orbit_net.errors import (
+    ClusterError,
+    ConfigurationError,
+    InvocationFailed,
+    OrbitError,
+    StorageError,
+    TransactionRefused,
+)
 from orbit_net.log_gate import LogGates
 from orbit_net.tasks import Openable
 from orbit_net.transactions.core.config import ParticipantConfig
@@ -36,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.transactions.admission import Admission
     from orbit_net.transactions.behaviour import Behaviour
     from orbit_net.transactions.core.messages import (
         TransactionMessage,
@@ -81,10 +89,12 @@ class DurableParticipants(Openable):
         self._behaviours: dict[str, Behaviour] = {}
         self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)
         self._sender = sender
+        self._log = MemoryVoteLog() if log is None else log
+        self._admission: Admission | None = None
         self._driver: CoreDriver[VoteRecord] = CoreDriver(
             "a set of participants",
             self._core,
-            MemoryVoteLog() if log is None else log,
+            self._log,
             send=self._send,
             failed=lambda _: self._calls.end(),
         )
@@ -149,12 +159,17 @@ class DurableParticipants(Openable):
     def state(self, reference: AddressableReference) -> Any:
         """Return the state of an actor after what is committed: a value of the caller's own.
 
-        Raises :class:`TransactionRefused` where its type is not registered.
+        Raises :class:`TransactionRefused` where its type is not registered, and on a node that has lost its log.
         """
+        if self._admission is not None:
+            self._admission.check_log()
         return self._core.state(reference)
 
     async def read(self, actor: AddressableReference) -> str:
         """Return the state of an actor as JSON, once that is durable."""
+        if self._admission is not None:
+            await self._admission.wait_verified()
+            self._admission.check_read(actor)
         self._check()
         text = self._core.text(actor)
         await self._driver.sync()
@@ -215,6 +230,8 @@ class DurableParticipants(Openable):
 
     async def _carry_out(self, actor: AddressableReference, order: Prepare | Commit | Abort) -> TransactionMessage:
         """Do the same, and return the answer. Raises :class:`StorageError` when there will be none."""
+        if self._admission is not None and not self._admission.verified:
+            await self._wait_verified(self._admission, actor, order)
         answers: list[TransactionMessage | None] = []
         done = anyio.Event()
 
@@ -232,6 +249,15 @@ class DurableParticipants(Openable):
             self._check()
             raise StorageError(f"the participants of {self.node_id} were closed")
         return answer
+
+    async def _wait_verified(
+        self, admission: Admission, actor: AddressableReference, order: Prepare | Commit | Abort
+    ) -> None:
+        if isinstance(order, Prepare):
+            await admission.wait_verified()
+        elif isinstance(order, Commit) and self._core.status(actor, order.transaction_id) is None:
+            # The vote may be in a log that comes back. A refusal would make the coordinator drop its decision.
+            raise InvocationFailed(f"{self.node_id} cannot commit {order.transaction_id}: its log is not verified")
 
     @property
     def doubtful(self) -> list[TransactionId]:
@@ -316,7 +342,7 @@ class DurableParticipants(Openable):
         self._warned = {identity, *self._warned.intersection(self._core.doubtful)}
         _log.warning(
             "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the other participants how it "
-            "ended there (GetTransactionStatus), and end it here by participants.resolve()",
+            "ended there ('orbit-net tx outcome'), and end it here with 'orbit-net tx resolve'",
             identity,
             self.node_id,
             "does not answer" if state is None else f"answers {state}",

@@ -4,18 +4,24 @@ The archives in ``data`` were written by the commits in their names and never ch
 format has changed: give it a new version and a migration, and add a data set that the new version wrote.
 """
 
+import io
 import runpy
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import astuple
 
+import anyio
 import pytest
 
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
+from orbit_net.disk import RecordLog
 from orbit_net.keyspace import KeyspaceServer, read_backup
 from orbit_net.keyspace.backup import with_checksum
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.node import NodeConfig
+from orbit_net.node.homes.backup import BackupWriter, _parts, read_any_backup
+from orbit_net.node.homes.recovery import restore
+from orbit_net.node.homes.store import RecordStore
 from orbit_net.proto.etcdserverpb import LeaseTimeToLiveRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
 from orbit_net.raft import (
@@ -33,7 +39,7 @@ from orbit_net.raft import (
 from orbit_net.server import Server
 from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
 from orbit_net.transactions.core.records import Decided, Failed, Voted
-from support import stored_logs
+from support import bank_node, stored_logs
 from support.patience import HANG
 from support.settle import until
 from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
@@ -239,6 +245,36 @@ async def test_a_node_of_3c412de_starts_with_its_configuration_keys_and_accounts
         assert node.transactions.state(account("ada")) == 42
 
 
+@asynccontextmanager
+async def bank(folder, name, backup=None):
+    """Run a single node with purses on a data folder, into which ``backup`` is restored first."""
+    node = {"name": name, "data": str(folder / name), "listen": "127.0.0.1:0"}
+    config = NodeConfig.load(environment={}, node=node, directory={"kind": "raft", "lease": 2})
+    if backup is not None:
+        restore(read_any_backup(folder / backup), config)
+    with anyio.fail_after(HANG):
+        async with bank_node.new_node(config) as node:
+            await node.wait_ready()
+            yield node
+
+
+@pytest.mark.slow
+async def test_a_key_space_snapshot_of_3c412de_is_restored(tmp_path):
+    async with bank(unpack("3c412de", tmp_path), "new", "keys.snapshot") as node:
+        await assert_keys(node.address)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "backup"), [("a", None), ("new", "cluster.backup")])
+async def test_homes_and_backup_of_0_2_0_have_the_shards_of_two_nodes(tmp_path, name, backup):
+    """The backup is of nodes a and b. The folder is that of a, after b was removed."""
+    purses = [bank_node.purse(key) for key in (*"abcdefghijkl", *range(6))]
+    async with bank(unpack("0.2.0", tmp_path), name, backup) as node, Channel(node.address) as channel:
+        assert node._parts.homes.core.owned == {NodeId("a"), NodeId("b")}
+        assert await node.transactions.coordinator.snapshot(purses) == dict.fromkeys(purses, 105)
+        assert (await KvStub(channel).range(RangeRequest(key=b"key"))).kvs[0].value == b"v"
+
+
 # --- what is written -----------------------------------------------------------------------------
 
 
@@ -248,3 +284,20 @@ def test_this_version_writes_the_bytes_of_the_newest_data_sets(tmp_path):
     assert contents(tmp_path / "new") == contents(unpack("3c412de-checkpoints", tmp_path / "released"))
     backup = unpack("3c412de", tmp_path / "node") / "keys.snapshot"
     assert b"".join(with_checksum(read_backup(backup).snapshot_pieces())) == backup.read_bytes()
+
+
+def test_this_version_writes_the_homes_and_the_backup_of_0_2_0(tmp_path):
+    folder = unpack("0.2.0", tmp_path)
+    with closing(RecordStore(folder / "a")) as store:
+        store.save(store.load())
+    with closing(RecordLog(folder / "a" / "homes", advice="")) as log:
+        *_, released, written = log.load()
+    assert written.records == released.records
+
+    writer = BackupWriter(copy := io.BytesIO())
+    with (folder / "cluster.backup").open("rb") as file:
+        file.readline()
+        for part in _parts(file, lambda size: None):
+            writer.add(part)
+    writer.finish()
+    assert copy.getvalue() == (folder / "cluster.backup").read_bytes()

@@ -113,9 +113,10 @@ def _node(node: NodeFigures) -> list[Cell]:
     name = Cell(node.name, node.name)
     if not node.answers:
         return [name, Cell("no answer", "no answer", Tone.BAD), *[Cell("")] * (len(_NODES) - 2)]
+    trouble = "not ready" if node.not_ready else "degraded" if node.degraded else ""
     return [
         name,
-        Cell("not ready", "not ready", Tone.WARNING) if node.not_ready else state(node.phase),
+        Cell(trouble, trouble, Tone.WARNING) if trouble else state(node.phase),
         Cell(node.role or "", node.role, Tone.GOOD if node.role == "leader" else Tone.PLAIN),
         number(node.term),
         number(node.apply_lag, Tone.WARNING),
@@ -132,7 +133,7 @@ def _troubles(nodes: Sequence[NodeFigures]) -> Iterator[Row]:
     for node in nodes:
         if not node.answers:
             yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
-        for reason in (*node.not_ready, *node.slow_turns):
+        for reason in (*node.not_ready, *node.degraded, *node.slow_turns):
             yield Row([Cell(node.name), Cell(reason, tone=Tone.WARNING)])
         if node.in_doubt:
             text = f"{count(node.in_doubt)} transactions in doubt, the oldest for {age(node.oldest_in_doubt)}"

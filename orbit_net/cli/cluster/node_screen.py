@@ -71,6 +71,8 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
     for actors in report.actors:
         for turn in actors.slow_turns:
             yield "slow turn", Cell(turn, tone=Tone.WARNING)
+    for reason in report.degraded:
+        yield "degraded", Cell(reason, tone=Tone.WARNING)
     if (raft := report.raft) is not None:
         yield "role", Cell(f"{raft.role} in term {raft.term}, led by {raft.leader or 'nobody'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))

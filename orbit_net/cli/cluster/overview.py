@@ -39,6 +39,8 @@ class NodeFigures:
     phase: str = ""
     not_ready: Sequence[str] = ()
     slow_turns: Sequence[str] = ()
+    degraded: Sequence[str] = ()
+    """Why transactional state is unavailable."""
     uptime: float | None = None
     role: str | None = None
     term: int | None = None
@@ -108,6 +110,7 @@ def _node(sighting: Sighting, leading: RaftReport | None, now: float) -> NodeFig
         phase=phase_name(report.phase),
         not_ready=report.not_ready,
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
+        degraded=report.degraded,
         uptime=known(report.uptime),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),

@@ -24,7 +24,7 @@ from orbit_net.proto.etcdserverpb.services import ClusterBase, ClusterStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Callable
 
     from orbit_net.keyspace.core.keyspace import Keyspace
     from orbit_net.keyspace.leader_route import LeaderRoute
@@ -63,6 +63,8 @@ class ClusterService(Guarded, ClusterBase):
         self._keyspace = keyspace
         self._route = route
         self._members = members
+        self.removal_objection: Callable[[NodeId], str | None] = lambda node: None
+        """Returns why a member must not be removed, if it must not."""
 
     async def member_list(self, request: MemberListRequest) -> MemberListResponse:
         """List the members."""
@@ -110,7 +112,10 @@ class ClusterService(Guarded, ClusterBase):
         """Take a member out."""
 
         async def here() -> MemberRemoveResponse:
-            await _changed(self._consensus.remove_node(self._find(request.id)))
+            node = self._find(request.id)
+            if (objection := self.removal_objection(node)) is not None:
+                raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {objection}")
+            await _changed(self._consensus.remove_node(node))
             return MemberRemoveResponse(header=self._header(), members=self._members.describe())
 
         return await self._route.lead(

@@ -36,8 +36,9 @@ __all__ = ["DurableStorage"]
 _logger: Final = logging.getLogger("orbit_net.raft")
 
 _ADVICE: Final = (
-    "The other nodes have what it had: start this one with DurableStorage(directory, replace_damaged=True). Do not use "
-    "an older copy of the directory: it lacks votes and entries, and others would lose theirs by it"
+    "The other nodes have what it had: start this one with node.replace_damaged = true (replace_damaged=True of a "
+    "DurableStorage). Do not use an older copy of the directory: it lacks votes and entries, and others would lose "
+    "theirs by it"
 )
 _MIGRATED_BATCH: Final = 256
 """Entries that a migration appends with one sync."""

@@ -62,6 +62,17 @@ class History:
             self._applied.setdefault(name[1].coordinator, OrderedDict())[name] = next(self._order)
             self._index.add(name)
 
+    def export(self) -> tuple[tuple[Name, ...], dict[tuple[NodeId, int], int]]:
+        """Return the applied transactions and the horizons, as :meth:`recover` takes them."""
+        return tuple(name for applied in self._applied.values() for name in applied), dict(self._horizons)
+
+    def merge(self, applied: Iterable[Name], horizons: Mapping[tuple[NodeId, int], int]) -> tuple[Pruned, ...]:
+        """Add the history of another node; return the records of the horizons that have risen."""
+        risen = {log: horizon for log, horizon in horizons.items() if horizon > self._horizons.get(log, -1)}
+        new = [name for name in applied if name not in self._applied.get(name[1].coordinator, ())]
+        self.recover(new, self._horizons | risen)
+        return tuple(Pruned(*log, horizon) for log, horizon in risen.items())
+
     def standing(self, name: Name) -> Standing:
         """Return how it ended, or UNKNOWN."""
         transaction_id = name[1]

@@ -28,7 +28,7 @@ from orbit_net.transactions.core.messages import (
     json_of,
 )
 from orbit_net.transactions.core.read import asks_for_state, check_unchanged, is_read
-from orbit_net.transactions.core.records import Applied, Undone, Voted, VoteRecord
+from orbit_net.transactions.core.records import Applied, Kept, KeptRecord, Known, Stored, Undone, Voted, VoteRecord
 from orbit_net.transactions.core.step import Outgoing, Step
 from orbit_net.transactions.transaction_id import as_text
 
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from orbit_net.transactions.core.config import ParticipantConfig
     from orbit_net.transactions.core.history import Name
     from orbit_net.transactions.core.messages import TransactionOperation
-    from orbit_net.transactions.core.records import Stored
     from orbit_net.transactions.transaction_id import TransactionId
 
 __all__ = ["ParticipantCore", "ParticipantStep"]
@@ -136,6 +135,8 @@ class ParticipantCore:
         self._history = History(config.remembered)
         self._timers: list[tuple[float, int, _Doubt]] = []
         self._order = count()
+        self._admit: Callable[[AddressableReference, TransactionId], None] | None = None
+        """Raises :class:`TransactionRefused` if the node may not vote for an actor now."""
 
     def recover(self, stored: Stored, now: float) -> ParticipantStep:
         """Begin with what the log holds; whoever is in doubt asks at once."""
@@ -144,6 +145,17 @@ class ParticipantCore:
         for vote in stored.votes:
             self._hold((vote.actor, vote.transaction_id), vote.state, now, now)
         return self.tick(now)
+
+    def _export(self) -> Stored:
+        """Return a copy of the committed states and the history, without the votes."""
+        return Stored(dict(self._states), (), *self._history.export())
+
+    def _import(self, stored: Stored) -> Step[KeptRecord]:
+        """Add committed states and history that another node has exported."""
+        self._states.update(stored.states)
+        pruned = self._history.merge(stored.applied, stored.horizons)
+        kept = (Kept(*each) for each in stored.states.items())
+        return Step(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
 
     # --- what is known ---------------------------------------------------------------------------
 
@@ -287,6 +299,8 @@ class ParticipantCore:
         if self._locks.is_spent(name):  # asked now and not when it came: it may have waited since
             return self._refuse(name, f"{transaction_id.coordinator} leaves too much undecided here", retryable=True)
         try:
+            if self._admit is not None:
+                self._admit(actor, transaction_id)
             state = self._try(actor, claim.operations)
         except TransactionRefused as error:
             return self._refuse(name, str(error), retryable=error.retryable)
