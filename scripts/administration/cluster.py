@@ -1,0 +1,192 @@
+"""The processes of a cluster, their configuration files, and the commands of an operator."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from string import ascii_lowercase
+from typing import Any, Final, Self
+
+import anyio
+from clusters.processes import Processes
+
+from orbit_net.cli import invoke
+from orbit_net.cli.connection import ConnectionOptions
+from orbit_net.client import Channel
+from orbit_net.errors import RpcError
+from orbit_net.model import AddressableReference, Invocation, key_of
+from orbit_net.proto.etcdserverpb import PutRequest, RangeRequest
+from orbit_net.proto.etcdserverpb.services import KvStub
+from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+
+PORT: Final = 7300
+PATIENCE: Final = 90.0
+"""Seconds after which something that must happen has failed to."""
+POLL: Final = 0.1
+_CALL: Final = 6.0
+_CLI: Final = (sys.executable, "-m", "orbit_net.cli")
+_FILE: Final = """\
+[node]
+name = "{name}"
+data = "{name}"
+joins = {joins}
+
+[peers]
+{peers}
+
+[directory]
+kind = "{directory}"
+lease = {lease}
+
+[raft]
+election_timeout = [0.5, 1.0]
+heartbeat_interval = "100ms"
+
+[transactions]
+timeout = 3
+resend_initial = "200ms"
+resend_max = 1
+
+[drain]
+actors = {lease}
+"""
+
+
+class CommandFailed(Exception):
+    """A command ended with an exit status other than 0."""
+
+
+class Cluster:
+    """Nodes named ``a`` to ``z`` in ``folder``, on alternating event loops. Leaving the block kills them.
+
+    Each node has a loopback address of its own, so the fixed port cannot collide with another test.
+    """
+
+    def __init__(self, folder: Path, directory: str = "raft", *, application: str = "app:new_node", lease: int = 3):
+        self.folder = folder
+        self.directory = directory
+        self.net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
+        self._application = application
+        self._lease = lease
+        self._processes = Processes()
+        shutil.copy(Path(__file__).with_name("app.py"), folder)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *details: object) -> None:
+        self._processes.kill_all()
+
+    def address(self, name: str) -> str:
+        return f"{self.net}.{ascii_lowercase.index(name) + 1}:{PORT}"
+
+    @property
+    def running(self) -> list[str]:
+        return sorted(self._processes)
+
+    def log(self, name: str) -> str:
+        return (self.folder / f"{name}.log").read_text("utf-8")
+
+    # --- nodes -----------------------------------------------------------------------------------
+
+    def configure(self, names: Iterable[str], peers: Iterable[str], *, joins: bool = False) -> None:
+        """Write the configuration files of some nodes."""
+        listed = "\n".join(f'{peer} = "{self.address(peer)}"' for peer in peers)
+        for name in names:
+            text = _FILE.format(
+                name=name, joins=json.dumps(joins), peers=listed, directory=self.directory, lease=self._lease
+            )
+            (self.folder / f"{name}.toml").write_text(text, "utf-8")
+
+    def start(self, names: Iterable[str], *, release: Path | None = None) -> None:
+        """Start nodes, with the package in ``release`` if given."""
+        for name in names:
+            loop = ("asyncio", "trio")[ascii_lowercase.index(name) % 2]
+            command = [*_CLI, "serve", self._application, "--config", f"{name}.toml", "--loop", loop]
+            if release is not None:
+                command = ["env", f"PYTHONPATH={release}", *command]
+            with (self.folder / f"{name}.log").open("a", encoding="utf-8") as log:
+                self._processes.start(name, command, output=log, folder=self.folder)
+
+    def kill(self, names: Iterable[str]) -> None:
+        for name in names:
+            self._processes.kill(name)
+
+    async def stop(self, names: Iterable[str]) -> None:
+        """Send SIGTERM, and wait until the nodes have exited with status 0."""
+        names = list(names)
+        for name in names:
+            self._processes.signal(name, signal.SIGTERM)
+        for name in names:
+            with anyio.fail_after(PATIENCE):
+                while (code := self._processes.code(name)) is None:
+                    await anyio.sleep(POLL)
+            self._processes.kill(name)
+            assert code == 0, f"{name} exited with status {code}"
+
+    def wipe(self, names: Iterable[str]) -> None:
+        """Delete the data folders of stopped nodes."""
+        for name in names:
+            shutil.rmtree(self.folder / name)
+
+    async def report(self, name: str) -> GetReportResponse | None:
+        """Return a node's report; None if it does not answer."""
+        try:
+            async with Channel(self.address(name)) as channel:
+                return await OperatorServiceStub(channel).get_report(GetReportRequest(), timeout=2)
+        except RpcError:
+            return None
+
+    async def wait(self, names: Iterable[str], condition=lambda report: not report.not_ready) -> None:
+        """Wait until the report of each node meets a condition: by default, that it is ready."""
+        for name in names:
+            deadline = anyio.current_time() + PATIENCE
+            while (report := await self.report(name)) is None or not condition(report):
+                assert self._processes.code(name) is None, f"{name} has exited: {self.log(name)[-2000:]}"
+                assert anyio.current_time() < deadline, f"{name}: {report and (report.not_ready, report.degraded)}"
+                await anyio.sleep(POLL)
+
+    async def wait_healthy(self, names: Iterable[str]) -> None:
+        await self.wait(names, lambda report: not report.not_ready and not report.degraded)
+
+    # --- operators and clients -------------------------------------------------------------------
+
+    async def run(self, command: str) -> str:
+        """Run ``orbit-net`` with these arguments, and return its output. Cancellation kills it."""
+        environment = os.environ | {"NO_COLOR": "1"}
+        with anyio.fail_after(PATIENCE):
+            done = await anyio.run_process(
+                [*_CLI, *shlex.split(command)], cwd=self.folder, check=False, env=environment
+            )
+        if done.returncode:
+            raise CommandFailed(f"{command}: {done.stdout.decode()}{done.stderr.decode()}")
+        return done.stdout.decode()
+
+    def _any_address(self) -> str:
+        return self.address(random.choice(self.running or ["a"]))
+
+    async def invoke(self, method: str, *arguments: Any) -> Any:
+        """Invoke any clerk through any node, once."""
+        clerk = AddressableReference("Clerk", key_of(random.randrange(30)))
+        with anyio.fail_after(_CALL):
+            invocation = Invocation(clerk, method, json.dumps(arguments))
+            return invoke._value(await invoke._ask(self._any_address(), ConnectionOptions(plaintext=True), invocation))
+
+    async def put(self, key: bytes) -> None:
+        async with Channel(self._any_address()) as channel:
+            await KvStub(channel).put(PutRequest(key=key, value=key), timeout=_CALL)
+
+    async def keys(self, prefix: bytes) -> tuple[set[bytes], int]:
+        """Return the keys below a prefix that ends with a slash, and the revision."""
+        async with Channel(self._any_address()) as channel:
+            found = await KvStub(channel).range(RangeRequest(key=prefix, range_end=prefix[:-1] + b"0"), timeout=_CALL)
+        assert all(pair.value == pair.key for pair in found.kvs)
+        return {pair.key for pair in found.kvs}, found.header.revision

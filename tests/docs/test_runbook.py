@@ -1,0 +1,220 @@
+"""Each procedure of docs/runbook.md, run by the commands on the page against real processes under load."""
+
+import io
+import json
+import re
+import shlex
+from contextlib import asynccontextmanager, chdir, redirect_stderr, redirect_stdout
+from pathlib import Path
+
+import anyio
+import pytest
+from administration.app import book
+from administration.cluster import Cluster, CommandFailed
+from administration.ledger import Ledger, accounts_on
+from administration.random_run import resolve_in_doubt
+
+from orbit_net.cli import main
+from orbit_net.client import Channel
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.transactions import TransactionMessageRequest
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.transactions import Prepare, TransactionId, TransactionOperation
+from orbit_net.transactions.convert import TransactionMessageConverter
+from support.patience import HANG
+
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+
+PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text("utf-8")
+SECTIONS = {
+    section.partition("\n")[0]: re.findall(r"^ *orbit-net (.+)$", section, re.MULTILINE)
+    for section in PAGE.split("\n## ")[1:]
+}
+
+
+@pytest.fixture
+def anyio_backend():
+    """The nodes run on both event loops; the test itself needs only one."""
+    return "asyncio"
+
+
+class QuickCluster(Cluster):
+    """Runs the commands in a thread, which saves starting an interpreter for each."""
+
+    async def run(self, command):
+        with chdir(self.folder), redirect_stdout(output := io.StringIO()), redirect_stderr(output):
+            status = await anyio.to_thread.run_sync(main, shlex.split(command))
+        if status:
+            raise CommandFailed(f"{command}: {output.getvalue()}")
+        return output.getvalue()
+
+
+class Operator:
+    """Runs the commands of a section in their order."""
+
+    def __init__(self, cluster, ledger):
+        self.cluster = cluster
+        self.ledger = ledger
+        self._commands = []
+
+    @asynccontextmanager
+    async def section(self, title):
+        """Check that the block runs all commands of a section, and that nothing is lost afterwards."""
+        self._commands = list(SECTIONS[title])
+        yield
+        assert self._commands == []
+        await self.cluster.wait_healthy(self.cluster.running)
+        await self.ledger.verify()
+        await self.ledger.wait_for_progress(3)
+
+    async def next(self):
+        command = self._commands.pop(0).replace("10.0.0.", f"{self.cluster.net}.")
+        if started := re.fullmatch(r"serve app:new_node --config (\w)\.toml", command):
+            self.cluster.start(started[1])
+            return await self.cluster.wait(started[1], lambda report: True)
+        return await self.cluster.run(command)
+
+    async def accounts_on(self, names):
+        return accounts_on(json.loads(await self.run("members homes", "--json")), names)
+
+    async def run(self, command, options=""):
+        return await self.cluster.run(f"{command} --plaintext {self.cluster.address('a')} {options}")
+
+    async def back_up(self):
+        """Return the ledger's clock at the start of the backup."""
+        clock = self.ledger.clock
+        async with self.section("Back up"):
+            assert "shards 3" in await self.next()
+            assert "shards 3" in await self.next()
+        return clock
+
+    async def add_d(self, peers):
+        async with self.section("Add a node"):
+            self.cluster.configure("d", peers, joins=True)
+            await self.next()
+            await self.next()
+            self.cluster.configure(peers.replace("d", ""), peers)
+
+
+@asynccontextmanager
+async def operating(folder):
+    with QuickCluster(folder) as cluster:
+        cluster.configure("abc", "abc")
+        cluster.start("abc")
+        await cluster.wait_healthy("abc")
+        ledger = Ledger(cluster, keys=True)
+        async with ledger.load(2):
+            await ledger.wait_for_progress(20)
+            yield Operator(cluster, ledger)
+        await ledger.verify()
+
+
+async def test_adding_replacing_removing_and_restoring_nodes(tmp_path):
+    async with operating(tmp_path) as operator:
+        cluster, ledger = operator.cluster, operator.ledger
+        async with operator.section("Where state is stored"):
+            assert "shard b, node b, log " in await operator.next()
+            await operator.next()
+
+        async with operator.section("Upgrade"):  # tests/compat does this with the code of a release
+            await cluster.stop("a")
+            await operator.next()
+            await cluster.wait("a")
+            await operator.next()
+
+        await operator.add_d("abcd")
+
+        async with operator.section("Replace a node"):
+            await operator.next()
+            await cluster.stop("c")
+            cluster.configure("abd", "abd")
+
+        async with operator.section("Remove a node"):
+            await operator.next()
+            await cluster.stop("b")
+            assert " b  " not in await operator.next()
+            cluster.wipe("bc")
+        assert "shard c, node d" in await operator.run("members homes")
+
+        saved_at = await operator.back_up()
+
+        async with operator.section("Restore"):
+            cluster.kill("ad")
+            cluster.configure("ef", "ef")
+            for _ in range(2):
+                await operator.next()
+            ledger.roll_back(saved_at)
+            for _ in range(2):
+                await operator.next()
+
+
+async def test_recovering_from_lost_disks_and_a_lost_majority(tmp_path):
+    async with operating(tmp_path) as operator:
+        cluster, ledger = operator.cluster, operator.ledger
+        saved_at = await operator.back_up()
+
+        async with operator.section("A lost disk"):
+            lost = await operator.accounts_on("b")
+            cluster.kill("b")
+            cluster.wipe("b")
+            await operator.next()
+            await cluster.wait("b")
+            await resolve_in_doubt(cluster, "b")
+            ledger.forgive(lost, saved_at)
+            await ledger.verify(lost, "orbit-net members accept-loss")
+            with pytest.raises(CommandFailed, match="degraded"):
+                await operator.run("status", "--interval 0")
+            await operator.next()
+
+        async with operator.section("A lost majority"):
+            lost, clock = await operator.accounts_on("bc"), ledger.clock
+            committed = max([(await cluster.report(name)).raft.commit_index for name in "abc"])
+            await cluster.wait("a", lambda report: report.raft.last_index >= committed)
+            cluster.kill("abc")
+            ledger.forget_keys(clock)
+            ledger.forgive(lost, saved_at)
+            for _ in range(4):
+                await operator.next()
+            await resolve_in_doubt(cluster, "bc")
+
+        await operator.add_d("ad")
+
+
+async def test_removing_a_node_that_is_gone_and_resolving_its_transaction(tmp_path):
+    async with operating(tmp_path) as operator:
+        cluster, ledger = operator.cluster, operator.ledger
+        saved_at = await operator.back_up()
+
+        async with operator.section("Remove a node that is gone"):
+            lost = await operator.accounts_on("c")
+            cluster.kill("c")
+            ledger.forgive(lost, saved_at)
+            with pytest.raises(CommandFailed, match="--accept-loss"):
+                await operator.run("members remove", "c")
+            await operator.next()
+            await resolve_in_doubt(cluster, "c")
+
+        async with operator.section("Resolve transactions in doubt"):
+            await prepare_for_lost_coordinator(cluster.address("a"), "c")
+            assert "Book/stuck" in await operator.next()
+            assert (await operator.next()).splitlines() == ["a: prepared", "b: unknown", "c: no answer"]
+            assert "is aborted for Book/stuck" in await operator.next()
+
+
+async def prepare_for_lost_coordinator(address, coordinator):
+    identity = TransactionId("3f2a0000-0000-4000-8000-000000000000", NodeId(coordinator), 1)
+    prepare = Prepare(identity, (TransactionOperation("1", book("stuck"), "enter", 1),))
+    request = TransactionMessageRequest(
+        sender_node_id=coordinator,
+        target_actor_type="Book",
+        target_actor_key="stuck",
+        message=TransactionMessageConverter.to_proto(prepare),
+        inline_reply=True,
+    )
+    async with Channel(address) as channel:
+        assert (await TransactionServiceStub(channel).send_transaction_message(request, timeout=HANG)).success
+
+
+def test_every_section_with_commands_is_run():
+    source = Path(__file__).read_text("utf-8")
+    assert [title for title, commands in SECTIONS.items() if commands and f'section("{title}")' not in source] == []
