@@ -44,7 +44,7 @@ BUGS = {
         "_renew",
         "incarnation.prolong(self._safe(asked))",
         "incarnation.prolong(self._safe(anyio.current_time()))",
-        seed=57,
+        seed=64,
     ),
     "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=3),
     "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass"),
@@ -67,7 +67,6 @@ BUGS = {
         "run",
         'await self._last("on_deactivate", self._deactivate)',
         'await release(self.reference); await self._last("on_deactivate", self._deactivate)',
-        seed=58,
     ),
     "the place of a deactivated actor is kept": Bug(
         Activation, "run", 'await self._last("the release", partial(release, self.reference))', "pass"
