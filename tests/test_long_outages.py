@@ -110,6 +110,7 @@ async def raft():
             Receiver(),
             make_channel=lambda address: Channel(address, connector=network.connector(address)),
             metadata=dict,
+            report_cluster=lambda foreign: None,
             silence=10.0,
         )
         async with away(network, "a:1"), anyio.create_task_group() as tasks:

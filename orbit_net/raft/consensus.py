@@ -154,7 +154,8 @@ class RaftConsensus(Openable):
         """Wait until the node has stopped.
 
         Raises why if it did so by itself: a :class:`StorageError`, a :class:`RaftError` for a state machine that cannot
-        restore a snapshot, an internal one. Raises :class:`ConfigurationError` at once before :meth:`start`.
+        restore a snapshot or for members that have another cluster ID, an internal one. Raises
+        :class:`ConfigurationError` at once before :meth:`start`.
         """
         driver = self._started()
         await self._stopped.wait()

@@ -110,6 +110,7 @@ def vote_response_to_proto(response: VoteResponse) -> VoteResponseProto:
         keeps_log=response.keeps_log,
         newcomer=response.newcomer,
         claim=response.claim,
+        has_log=response.has_log,
     )
 
 
@@ -125,6 +126,7 @@ def vote_response_from_proto(message: VoteResponseProto, target: str) -> VoteRes
         message.keeps_log,
         message.newcomer,
         message.claim,
+        message.has_log,
     )
 
 

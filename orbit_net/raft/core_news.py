@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import logging
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 __all__ = ["CoreNews"]
 
+_log: Final = logging.getLogger("orbit_net.raft")
+
 
 class CoreNews:
     """Passes on addresses, promises and leaders of ``node`` when they change; ``leader`` returns the present one."""
@@ -33,10 +36,15 @@ class CoreNews:
         self._seen: tuple[object, ...] = ()
         self._told: tuple[object, ...] = ()
         self._node = node
+        self._joining = False
 
     def look(self, driver: Driver, router: MessageRouter) -> None:
         """Look at the core after a turn."""
         core = driver.core
+        if core.bootstrap.with_log and not self._joining and not core.log.last_index:
+            self._joining = True
+            text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
+            _log.info(text, self._node, min(core.bootstrap.with_log))
         membership, promises = core.log.membership, core.promises
         seen = membership, promises.logless, promises.newcomers, core.role, core.term, core.leader, driver.stopped
         # Most turns are about entries, and there are many.

@@ -329,6 +329,14 @@ class Driver:
             unexpected = InternalError(f"Raft has failed with {type(error).__name__}")
             unexpected.__cause__ = error
             error = unexpected
+        self._end(error)
+
+    def halt(self, error: RaftError) -> None:
+        """Stop for a reason that was found outside a turn."""
+        _log.error("%s stops: %s", self.core.id, error)
+        self._end(error)
+
+    def _end(self, error: Exception) -> None:
         self.failure = error
         self.stop()
         if self._scope is not None:

@@ -157,6 +157,10 @@ class GrpcRaftTransport(Openable):
     def _metadata(self) -> Mapping[str, str]:
         return {} if self._recognition is None else self._recognition.metadata
 
+    def _report_cluster(self, peer: str, foreign: bool) -> None:
+        if self._recognition is not None:
+            self._recognition.report_cluster(peer, foreign=foreign)
+
     async def _run_peers(self, receiver: Receiver, task_status: TaskStatus[None]) -> None:
         async with anyio.create_task_group() as self._tasks:
             self._receiver = receiver
@@ -184,6 +188,7 @@ class GrpcRaftTransport(Openable):
             self._receiver,
             make_channel=self._channels.make,
             metadata=self._metadata,
+            report_cluster=partial(self._report_cluster, name),
             silence=self._request_timeout,
         )
         self._tasks.start_soon(peer.run)

@@ -23,6 +23,7 @@ from orbit_net.raft.convert import (
     vote_to_proto,
 )
 from orbit_net.raft.core.messages import AppendEntriesRequest, InstallSnapshot, Message, VoteRequest, VoteResponse
+from orbit_net.raft.recognition import OTHER_CLUSTER
 from orbit_net.raft.storage.encoding import encode_membership
 from orbit_net.status import Status
 from orbit_net.tasks import Signal
@@ -54,7 +55,7 @@ class RaftPeer:
 
     ``make_channel`` makes one for each connection; after ``silence`` seconds without any answer it is given up. Each
     call begins with what ``metadata`` returns then. What cannot be sent is dropped, and the receiver is told once for
-    each connection that ended.
+    each connection that ended. ``report_cluster`` is called with whether the peer has rejected the cluster ID.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class RaftPeer:
         *,
         make_channel: Callable[[str], Channel],
         metadata: Callable[[], Mapping[str, str]],
+        report_cluster: Callable[[bool], None],
         silence: float,
     ) -> None:
         self.peer = peer
@@ -78,6 +80,7 @@ class RaftPeer:
         self._receiver = receiver
         self._make_channel = make_channel
         self._metadata = metadata
+        self._report_cluster = report_cluster
         self._silence = silence
         self._outbox: deque[Message] = deque()
         self._snapshot: InstallSnapshot | None = None
@@ -132,6 +135,7 @@ class RaftPeer:
     def _note(self, error: BaseException) -> None:
         """Tell the log of a connection that has failed."""
         now = anyio.current_time()
+        self._report_cluster(isinstance(error, RpcError) and error.message == OTHER_CLUSTER)
         away = isinstance(error, OrbitError)
         level = self._away.level(now) if away else self._defects.level(now, logging.ERROR)
         text = "%s has no connection to %s at %s, and goes on trying: %s"
@@ -194,6 +198,7 @@ class RaftPeer:
                     if not proven:
                         proven = True
                         self._away.reset()
+                        self._report_cluster(False)
                     self._unproven.clear()
                     message = message_from_proto(answer, self._node)
                     if message.sender != self.peer:  # asked here, for this is done all the time
@@ -286,6 +291,7 @@ class RaftPeer:
                 case _:
                     continue
             self._away.reset()
+            self._report_cluster(False)
             self._receiver.receive(self._check(answer))
 
     def __repr__(self) -> str:

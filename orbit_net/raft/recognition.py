@@ -10,7 +10,9 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net.checks import instance
+from orbit_net.errors import RaftError
 from orbit_net.model import NodeId
+from orbit_net.raft.core import quorum
 from orbit_net.raft.core.messages import AppendEntriesRequest, Role, VoteRequest
 from orbit_net.security import ClusterSecurity, MemberGate
 
@@ -21,7 +23,10 @@ if TYPE_CHECKING:
     from orbit_net.raft.driver import Driver
     from orbit_net.server import ServerStream
 
-__all__ = ["Recognition", "Relation"]
+__all__ = ["OTHER_CLUSTER", "Recognition", "Relation"]
+
+OTHER_CLUSTER: Final = "the two nodes have different cluster IDs"
+"""The message of the PERMISSION_DENIED for a member of another cluster. The caller recognises it by this text."""
 
 _AHEAD: Final = 1_000
 """How far such a candidate may raise the term. Of one that is further ahead this node hears when it answers the leader:
@@ -60,6 +65,7 @@ class Recognition:
         self._node = node_id
         self._driver: Driver | None = None
         self._reaches: Callable[[str], bool] = lambda name: False
+        self._foreign: set[str] = set()
 
     def begin(self, driver: Driver, reaches: Callable[[str], bool]) -> None:
         """Go by the log that ``driver`` has; ``reaches`` tells whether there is an address for a node."""
@@ -84,7 +90,7 @@ class Recognition:
         if kinship.recognizes(number):
             return Relation.KIN
         known = not log.membership.members or log.names(name) or self._reaches(name)
-        if known and (not kinship.number or name in core.config.trusted):
+        if known and (kinship.may_change_to(number) or name in core.config.trusted):
             return Relation.KIN
         return Relation.NAMESAKE if known else Relation.STRANGER
 
@@ -92,8 +98,8 @@ class Recognition:
         """Let a client say little at once until it is certain who it is; to be called before anything is received."""
         if self._driver is not None:
             core = self._driver.core
-            kin = core.kinship.recognizes(_number(call.metadata.get(_CLUSTER)))
-            if core.kinship.number and not (kin or core.config.trusted):
+            number = _number(call.metadata.get(_CLUSTER))
+            if not (core.kinship.recognizes(number) or core.kinship.may_change_to(number) or core.config.trusted):
                 call.limit_messages(_SMALL)
 
     def check(self, call: ServerStream[Any, Any], message: Message) -> Message | None:
@@ -105,10 +111,18 @@ class Recognition:
         """
         if self._driver is None or self._driver.stopped:
             raise GRPCError(Status.UNAVAILABLE, f"{self._node} takes no part now")
-        relation = self.relation(message.sender, _number(call.metadata.get(_CLUSTER)))
+        number = _number(call.metadata.get(_CLUSTER))
+        relation = self.relation(message.sender, number)
         sender = NodeId.parse(message.sender)
         reason = self.gate.objection(call.peer, sender, known=relation is not Relation.STRANGER)
-        if reason is None and (relation is Relation.KIN or self.security is not None):
+        if reason is None and relation is Relation.KIN:
+            return None
+        kinship = self._driver.core.kinship
+        if reason is None and number and not kinship.may_change_to(number):
+            # Also with security: a node that has proved its name can still have the log of another cluster.
+            if not kinship.may_be_superseded(number):
+                raise self.gate.refusal(call.peer, OTHER_CLUSTER)
+        elif reason is None and self.security is not None:
             return None
         vain = None if self.security is not None else self._vain(message, known=reason is None)
         if vain is not None:
@@ -130,6 +144,30 @@ class Recognition:
         if isinstance(message, AppendEntriesRequest) and message.term < core.term:
             return replace(message, term=_BEFORE_ALL)
         return None
+
+    def report_cluster(self, peer: str, *, foreign: bool) -> None:
+        """Record whether a peer has rejected this node's cluster ID; stop the node if the rest are no majority.
+
+        Only responses to this node's own calls count. Anybody could send a request in the name of a member.
+        """
+        if not foreign:
+            self._foreign.discard(peer)
+            return
+        self._foreign.add(peer)
+        driver = self._driver
+        if driver is None or driver.stopped or driver.core.kinship.replaceable:
+            return
+        membership = driver.core.log.membership
+        if not quorum.majority_active(membership, membership.members - self._foreign):
+            names = ", ".join(sorted(self._foreign & membership.members))
+            driver.halt(
+                RaftError(
+                    f"cluster ID mismatch: the members {names} belong to another cluster than the log of {self._node}. "
+                    "They may have founded it after losing their data. The log of this node is unchanged. To keep it, "
+                    "stop those members, delete their Raft logs, and start this node before them. To discard it, "
+                    "delete the Raft log of this node"
+                )
+            )
 
     def __repr__(self) -> str:
         return f"<Recognition to {self._node}, {self.refused} refused>"

@@ -58,6 +58,7 @@ def test_a_new_cluster_begins_with_a_majority():
     net = Net(3)
     net.found()
     net.isolate("c")
+    assert stand(net, "a", ticks=250)  # a silent peer is waited for during 20 election timeouts
     core = written(net, b"1", b"2")
     assert (core.log.commit, new(net)) == (3, {"c"})
     net.heal()
@@ -77,7 +78,7 @@ def test_an_election_that_fails_does_not_end_the_beginning():
     [vote] = net.nodes["b"].collect()
     assert vote.granted
     net.isolate("a")
-    net.elect("c")
+    assert stand(net, "c", ticks=250)
     assert net["c"].log.commit == 1
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from random import Random
@@ -12,6 +12,9 @@ if TYPE_CHECKING:
     from orbit_net.raft.core.membership import Membership
 
 __all__ = ["Kinship"]
+
+_ADOPTED: Final = 2**63
+"""IDs above this were given to a log that had entries but no ID, such as one migrated from format 1."""
 
 
 class Kinship:
@@ -39,7 +42,33 @@ class Kinship:
 
     def sign(self, membership: Membership) -> Membership:
         """Return a membership with the number, for the leader's log; the first leader makes one up."""
-        return replace(membership, cluster=self.number or 1 + self._random.getrandbits(63))
+        return replace(membership, cluster=self.number or self._generate())
+
+    def _generate(self) -> int:
+        bits = self._random.getrandbits(63)
+        return _ADOPTED + 1 + bits // 2 if self._log.last_index else 1 + bits
+
+    def may_change_to(self, number: int) -> bool:
+        """Whether a leader of this cluster may have the ID ``number``, or none (0), instead of the ID in the log.
+
+        A leader can fail before it has replicated the ID that it generated, and the next one generates another. That
+        must not be confused with a second cluster, so it is allowed only where no committed entry can be lost: the log
+        has nothing but its first entry, or both IDs were given to an existing log.
+        """
+        return self.replaceable or (self.number > _ADOPTED and not self._committed and not 0 < number <= _ADOPTED)
+
+    @property
+    def replaceable(self) -> bool:
+        """Whether the log has no ID, or nothing but an uncommitted first entry."""
+        return not self.number or (self._log.last_index == 1 and not self._committed)
+
+    @property
+    def _committed(self) -> bool:
+        return self._log.membership_at(self._log.commit).cluster == self.number
+
+    def may_be_superseded(self, number: int) -> bool:
+        """Whether ``number`` may be an ID that an earlier leader of this cluster generated but did not commit."""
+        return min(self.number, number) > _ADOPTED
 
     def includes(self, number: int) -> bool:
         """Whether that is the number of this cluster."""

@@ -130,7 +130,7 @@ class VoteResponse:
     """The answer to :class:`VoteRequest`. A granted pre-vote has the term that was asked for.
 
     For ``keeps_log`` and ``newcomer`` see :class:`~orbit_net.raft.core.promises.Promises`; ``claim`` is that of the
-    request if it is right.
+    request if it is right. ``has_log`` tells a candidate with an empty log that the voter's is not empty.
     """
 
     term: int
@@ -142,6 +142,7 @@ class VoteResponse:
     keeps_log: bool = field(default=True, repr=False)
     newcomer: bool = False
     claim: int = field(default=0, repr=False)
+    has_log: bool = field(default=False, repr=False)
 
     @property
     def vote_granted(self) -> bool:

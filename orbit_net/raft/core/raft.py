@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net.errors import NotLeader, ProposalDropped
 from orbit_net.raft.core import quorum
+from orbit_net.raft.core.bootstrap import Bootstrap
 from orbit_net.raft.core.config import CoreConfig
 from orbit_net.raft.core.election_timer import ElectionTimer
 from orbit_net.raft.core.electorate import Electorate
@@ -77,6 +78,7 @@ class RaftCore:
         self.transferee: str | None = None
         self.promises = Promises(self.config.trusted)
         self.kinship, self.refusals = Kinship(log, random), Refusals()
+        self.bootstrap = Bootstrap(self.config)
         self.now = 0.0
         """The time in ticks, by which a lease ages. A driver may set it: ticks stand still while the process does."""
         self._durable = hard_state  # what storage has
@@ -156,6 +158,7 @@ class RaftCore:
             progress.probe()
             progress.active = False
             self._dirty = True
+        self._settle_peer(peer)
 
     def report_snapshot(self, peer: str) -> None:
         """Take note that a snapshot is still on its way to ``peer``, however long that takes."""
@@ -189,6 +192,7 @@ class RaftCore:
         """Let one unit of time pass; it is ``now`` after that, or one more than it was."""
         self.now = self.now + 1 if now is None else now
         self._timer.tick(leads=self.role is Role.LEADER)
+        self.bootstrap.tick()
         if self.role is Role.LEADER:
             self._tick_leader()
         elif self._timer.expired and self.id in self.log.voters:
@@ -241,9 +245,11 @@ class RaftCore:
         self.leader = None
         self.promises.newcomers = frozenset({self.id}) if self.newcomer else frozenset()
         self._forced = forced
-        if self.config.pre_vote and not forced:
+        # A node with empty storage always asks first: the responses show whether the cluster exists already.
+        if (self.config.pre_vote or self._blank) and not forced:
             self.role = Role.PRE_CANDIDATE
             self._votes = {}
+            self.bootstrap.expect(self.log.voters - {self.id})
             self._request_votes(self.term + 1, self._messages)
             self._count_vote(self.id, granted=True)
         else:
@@ -272,11 +278,32 @@ class RaftCore:
         verdict = quorum.verdict(self.log.membership, votes)
         if verdict is Verdict.LOST:
             self._become_follower(self.term, None)
-        elif verdict is Verdict.WON:
+        elif verdict is Verdict.WON and (self.log.last_index or self._may_bootstrap()):
             if self.role is Role.PRE_CANDIDATE:
                 self._stand()
             else:
                 self._become_leader()
+
+    @property
+    def _blank(self) -> bool:
+        """Whether this node started with empty storage and has neither an entry nor voted for a first leader."""
+        return self.newcomer and not self.log.last_index
+
+    def _may_bootstrap(self) -> bool:
+        """Whether a candidate with an empty log may go on with the majority that it has."""
+        if self.bootstrap.with_log:
+            return False
+        if self.role is Role.CANDIDATE or not self._blank:
+            return True
+        # A node of 3c412de does not report its log; it only rejects the candidate.
+        rejected = {voter for voter, granted in self._votes.items() if not granted}
+        return not self.bootstrap.waiting and rejected <= self.promises.newcomers
+
+    def _settle_peer(self, peer: str) -> None:
+        """Stop waiting for a peer that gives no vote, and count the votes again."""
+        self.bootstrap.settle(peer)
+        if self.role is Role.PRE_CANDIDATE and self._blank:
+            self._count_vote(self.id, granted=True)
 
     def _become_leader(self) -> None:
         self.role, self.leader = Role.LEADER, self.id
@@ -291,8 +318,9 @@ class RaftCore:
         self.electorate = Electorate(self.id, log, self.progress, self.promises, self.refusals, self.config)
         self._track_members()
         # §8: a no-op of the new term, which commits what earlier leaders left. The first one of all names the members:
-        # whoever begins again with an empty log was not told of them, and could never stand.
-        self._append(b"", None if log.last_index else log.membership)
+        # whoever begins again with an empty log was not told of them, and could never stand. That entry carries
+        # the cluster ID, so a log that has none yet gets one in the same way.
+        self._append(b"", None if log.last_index and self.kinship.number else log.membership)
         self._since_heartbeat = 0
 
     def _track_members(self) -> None:
@@ -365,6 +393,8 @@ class RaftCore:
             self._learn(message)
 
     def _on_vote_request(self, request: VoteRequest) -> None:
+        if request.keeps_log and request.sender in self.log.voters:
+            self.bootstrap.record(request.sender, has_log=request.last_log_index > 0)
         # A learner votes too: that it has no vote it knows from its own log, which may be behind. A and B gave C a vote
         # and A crashed before C had the entry: without C, B has one vote of three, and nobody is ever elected. Whose
         # votes count is the candidate's to know, whose log is at least as new.
@@ -387,6 +417,8 @@ class RaftCore:
 
     def _may_found(self, candidate: str) -> bool:
         """Whether the cluster can be as new as a candidate with an empty log believes."""
+        if self.bootstrap.with_log:
+            return False
         # Who was told of no members is to join a cluster that is there, or has lost its part in it.
         return not self.newcomer or self.log.membership.is_voter(self.id) or candidate in self.config.trusted
 
@@ -397,10 +429,16 @@ class RaftCore:
         claim = request.claim if self.kinship.includes(request.claim) else 0
         # To say that one would vote promises nothing, so it does not wait for the disk.
         outbox = self._messages if request.pre_vote and self._settled else self._after_persist
-        outbox.append(VoteResponse(term, self.id, request.sender, granted, *about, newcomer=self.newcomer, claim=claim))
+        has_log = self.log.last_index > 0 and not request.last_log_index
+        outbox.append(
+            VoteResponse(
+                term, self.id, request.sender, granted, *about, newcomer=self.newcomer, claim=claim, has_log=has_log
+            )
+        )
 
     def _learn(self, response: VoteResponse) -> None:
         self.kinship.confirm(response.claim)
+        self.bootstrap.record(response.sender, has_log=response.has_log)
         # The others have voted long ago, and C, which stood still, answers now: nobody had to wait for it.
         if self.leader is None:
             self._timer.measure(response.context)
@@ -408,11 +446,13 @@ class RaftCore:
     def _on_vote_response(self, response: VoteResponse) -> None:
         self._learn(response)
         if not self.promises.counts(response):
+            self._settle_peer(response.sender)
             return
         asked = Role.PRE_CANDIDATE if response.pre_vote else Role.CANDIDATE
         # A pre-vote that was granted for another term than the next is an old answer.
         current = not (response.pre_vote and response.granted) or response.term == self.term + 1
         if self.role is asked and current:
+            self.bootstrap.settle(response.sender)
             self.promises.update(response.sender, newcomer=response.newcomer)
             self._count_vote(response.sender, granted=response.granted)
 

@@ -396,5 +396,10 @@ class VoteResponseProto(betterproto2.Message):
     The claim of the request if that is the number of the cluster, else 0.
     """
 
+    has_log: "bool" = betterproto2.field(105, betterproto2.TYPE_BOOL)
+    """
+    True: the candidate's log is empty and that of the node is not, so the candidate must not found a cluster.
+    """
+
 
 default_message_pool.register_message("orbit.consensus", "VoteResponseProto", VoteResponseProto)

@@ -201,7 +201,7 @@ BUGS = {
         Electorate, "hear", "(self.start == 1 and not progress.gone)", "True", LOSSES
     ),
     "the first entry does not name the members": Bug(
-        RaftCore, "_become_leader", "None if log.last_index else log.membership", "None", LOSSES
+        RaftCore, "_become_leader", "None if log.last_index and self.kinship.number else log.membership", "None", LOSSES
     ),
     # --- reads
     "a read asks no majority": Bug(
