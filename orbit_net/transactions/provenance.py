@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
@@ -30,6 +31,15 @@ _REMEMBERED: Final = 4_096
 """Coordinators whose log is known; of one that is forgotten it is asked again."""
 
 
+class _Verification:
+    """One status query in progress. Without ``accepted`` or ``error``, its outcome applies to no other transaction."""
+
+    def __init__(self) -> None:
+        self.done = anyio.Event()
+        self.accepted = False
+        self.error: GRPCError | None = None
+
+
 class Provenance:
     """Asks the coordinator whether a transaction is its own, once for each of its logs.
 
@@ -38,7 +48,8 @@ class Provenance:
     random number that only those hear who take part in its transactions; so who names it need not be asked about again.
 
     Nodes of Orbit-RS take the question without an answer, and who coordinates by hand may not be there to be asked.
-    Both name no log, are asked once a minute and connection, and believed.
+    Both name no log, are asked once a minute and connection, and believed. Transactions that arrive on a connection
+    while its query is in progress share that query.
     """
 
     def __init__(self, node_id: NodeId, sender: TransactionMessageSender | None) -> None:
@@ -46,6 +57,7 @@ class Provenance:
         self._sender = sender
         self._logs: Recent[NodeId, int] = Recent(_REMEMBERED)
         self._asking: Counter[NodeId] = Counter()
+        self._pending: dict[tuple[int, NodeId, int], _Verification] = {}  # by connection, coordinator and log
 
     def is_certain(self, caller: Caller, identity: TransactionId) -> bool:
         """Whether nobody has to be asked."""
@@ -62,9 +74,30 @@ class Provenance:
         Raises :class:`GRPCError` with UNAVAILABLE when a coordinator that has a log cannot be asked: neither could its
         participants, who would be locked.
         """
+        key = id(caller.peer), identity.coordinator, identity.log_id
+        while not self.is_certain(caller, identity):
+            shared = self._pending.get(key)
+            if shared is None:
+                shared = self._pending[key] = _Verification()
+                try:
+                    reason = await self._verify(caller, identity, coordinator)
+                    shared.accepted = reason is None
+                except GRPCError as error:
+                    shared.error = error
+                    raise
+                finally:
+                    del self._pending[key]
+                    shared.done.set()
+                return reason
+            await shared.done.wait()
+            if shared.error is not None:
+                raise GRPCError(shared.error.status, shared.error.message)
+            if shared.accepted:
+                caller.log_id = identity.log_id
+        return None
+
+    async def _verify(self, caller: Caller, identity: TransactionId, coordinator: CoordinatorPort | None) -> str | None:
         log_id, node = identity.log_id, identity.coordinator
-        if self.is_certain(caller, identity):
-            return None
         if self._asking[node] >= _AT_A_TIME:
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"{node} is being asked for too many transactions")
         self._asking[node] += 1

@@ -112,6 +112,13 @@ def test_uncertain_is_no_vote():
     assert isinstance(outgoing.message, Prepare)
 
 
+def test_timeout_tells_uncertain_votes_from_missing_ones():
+    core, identity, _ = begun(A, B)
+    vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy"))
+    core.tick(1_000.0)
+    assert core.get(identity).reason.startswith(f"no vote of {B} and only UNCERTAIN votes of {A} within ")
+
+
 def test_who_says_yes_to_an_aborted_transaction_is_told():
     """A vote that was late, or a duplicate of one who said no: it may hold a lock, so it has to know."""
     core, identity, _ = begun(A, B)

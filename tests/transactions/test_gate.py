@@ -285,6 +285,52 @@ async def test_a_coordinator_is_asked_whether_a_transaction_is_its_own(log, answ
     assert len(sender.asked) == (1 if status is None else 3)
 
 
+@pytest.mark.parametrize(
+    ("log", "answer", "status", "queries"),
+    [
+        (0, None, None, 1),
+        (5, TransactionState(StateKind.PREPARING), None, 1),
+        (5, Unavailable(Status.UNAVAILABLE, "nobody listens"), Status.UNAVAILABLE, 1),
+        (5, UNKNOWN, Status.PERMISSION_DENIED, 100),  # which says nothing about the other transactions
+    ],
+)
+async def test_concurrent_prepares_share_one_verification(log, answer, status, queries):
+    class Delayed(Sender):
+        async def send_message(self, *arguments, **options):
+            await released.wait()
+            return await super().send_message(*arguments, **options)
+
+    async def send():
+        refusal = await verdict(gate, THERE, prepare(ours(log)))
+        outcomes.append(refusal and refusal[0])
+
+    sender, released, outcomes = Delayed(answer), anyio.Event(), []
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(100):
+            tasks.start_soon(send)
+        await anyio.wait_all_tasks_blocked()
+        released.set()
+    assert (outcomes, len(sender.asked)) == ([status] * 100, queries)
+
+
+async def test_cancelled_verification_is_taken_over_by_a_waiting_prepare():
+    class FirstHangs(Sender):
+        async def send_message(self, *arguments, **options):
+            await super().send_message(*arguments, **options)
+            if len(self.asked) == 1:
+                await anyio.sleep_forever()
+
+    sender = FirstHangs()
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    async with anyio.create_task_group() as waiting, anyio.create_task_group() as first:
+        for tasks in (first, waiting):
+            tasks.start_soon(verdict, gate, THERE, prepare(ours(0)))
+            await anyio.wait_all_tasks_blocked()
+        first.cancel_scope.cancel()
+    assert len(sender.asked) == 2
+
+
 async def test_a_coordinator_is_asked_a_few_questions_at_a_time():
     """A stranger who names it gets no further than that, and others are asked all the same."""
 

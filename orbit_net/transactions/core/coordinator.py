@@ -162,7 +162,11 @@ class CoordinatorCore:
             # The abort overtook the Prepare, or was lost: whatever was acknowledged, this one is locked now.
             transaction.waiting[name] = transaction.participants[name]
             return Step(now=(Outgoing(transaction.message(), (transaction.participants[name],)),))
-        if transaction.phase is not Phase.PREPARING or vote.vote.kind is VoteKind.UNCERTAIN:
+        if transaction.phase is not Phase.PREPARING:
+            return Step()
+        if vote.vote.kind is VoteKind.UNCERTAIN:
+            if name not in transaction.uncertain:
+                transaction.uncertain += (name,)
             return Step()
         if not yes:
             transaction.vetoes.add(name)
@@ -271,7 +275,10 @@ class CoordinatorCore:
             return f"it was not committed within {self.config.idle_timeout:g} s"
         if transaction.phase is Phase.QUEUED:
             return f"others had its actors for {self.config.lock_timeout:g} s"
-        return f"no vote of {', '.join(map(str, transaction.waiting))} within {transaction.timeout:g} s"
+        silent = ", ".join(str(name) for name in transaction.waiting if name not in transaction.uncertain)
+        uncertain = ", ".join(str(name) for name in transaction.waiting if name in transaction.uncertain)
+        causes = silent and f"no vote of {silent}", uncertain and f"only UNCERTAIN votes of {uncertain}"
+        return f"{' and '.join(filter(None, causes))} within {transaction.timeout:g} s"
 
     @renamed_keywords(records="stored")
     def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorStep:

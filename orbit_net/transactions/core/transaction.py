@@ -100,6 +100,7 @@ class Transaction:
         "states",
         "timed_out",
         "timeout",
+        "uncertain",
         "vetoes",
         "waiting",
     )
@@ -116,6 +117,7 @@ class Transaction:
         self.participants: dict[AddressableReference, AddressableReference] = {}
         self.waiting: dict[AddressableReference, AddressableReference] = {}
         self.vetoes: set[AddressableReference] = set()
+        self.uncertain: tuple[AddressableReference, ...] = ()
         self.refusals: dict[AddressableReference, str] = {}
         self.failure = ""
         self.reason = ""
