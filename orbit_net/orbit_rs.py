@@ -35,6 +35,9 @@ from orbit_net.model import (
     StringKey,
     TimestampConverter,
 )
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.raft import (
     AppendEntriesResponse,
     GrpcRaftTransport,
@@ -52,6 +55,7 @@ from orbit_net.transactions import (
     GrpcTransactionMessageSender,
     Prepare,
     QueryStatus,
+    StateKind,
     StatusResponse,
     TransactionId,
     TransactionMessage,
@@ -61,6 +65,7 @@ from orbit_net.transactions import (
     TransactionState,
     TransactionVote,
     Vote,
+    VoteKind,
 )
 
 if TYPE_CHECKING:
@@ -80,8 +85,10 @@ __all__ = [
     "Commit",
     "ConfigurationError",
     "ConnectionPool",
+    "ConnectionServiceStub",
     "GrpcRaftTransport",
     "GrpcTransactionMessageSender",
+    "HealthServiceStub",
     "Int32Key",
     "Int64Key",
     "InternalError",
@@ -108,8 +115,10 @@ __all__ = [
     "QueryStatus",
     "RaftConfig",
     "RaftConsensus",
+    "RaftConsensusStub",
     "RaftTransport",
     "ServingStatus",
+    "StateKind",
     "StatusResponse",
     "StringKey",
     "TimestampConverter",
@@ -117,10 +126,12 @@ __all__ = [
     "TransactionMessage",
     "TransactionMessageSender",
     "TransactionOperation",
+    "TransactionServiceStub",
     "TransactionState",
     "TransactionVote",
     "TransportConfig",
     "Vote",
+    "VoteKind",
     "VoteRequest",
     "VoteResponse",
     "convert_message_to_proto",

@@ -120,11 +120,21 @@ class RaftConsensus(Openable):
             self.storage.close()
 
     async def start(self, transport: RaftTransport) -> None:
-        """Load what is stored and take part from now on. Raises :class:`StorageError`; nothing was started then."""
+        """Load what is stored and take part from now on.
+
+        Raises :class:`StorageError`, or :class:`ConfigurationError` for an incomplete transport; nothing was started
+        then.
+        """
         if not self._tasks.running:
             raise ConfigurationError("start needs 'async with RaftConsensus(...) as consensus' around it")
         if self._driver is not None:
             raise ConfigurationError("a RaftConsensus can be started once; make a new one")
+        missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
+        if missing:
+            raise ConfigurationError(
+                f"{type(transport).__name__} is no RaftTransport: it lacks {' and '.join(missing)}. Raft sends its "
+                "messages through these methods; subclass GrpcRaftTransport to inherit them"
+            )
         load = partial(recover, config=self.config.in_ticks(), random=self._random)
         storage = adapted(self.storage)
         core = await to_thread.run_sync(load, str(self.node_id), self._first, storage, self._state_machine)

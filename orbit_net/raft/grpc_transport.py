@@ -190,6 +190,7 @@ class GrpcRaftTransport(Openable):
             metadata=self._metadata,
             report_cluster=partial(self._report_cluster, name),
             silence=self._request_timeout,
+            trusted=self._recognition is not None and self._recognition.trusts(name),
         )
         self._tasks.start_soon(peer.run)
         return peer

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -55,7 +56,8 @@ class RaftPeer:
 
     ``make_channel`` makes one for each connection; after ``silence`` seconds without any answer it is given up. Each
     call begins with what ``metadata`` returns then. What cannot be sent is dropped, and the receiver is told once for
-    each connection that ended. ``report_cluster`` is called with whether the peer has rejected the cluster ID.
+    each connection that ended. ``report_cluster`` is called with whether the peer has rejected the cluster ID. A
+    ``trusted`` peer without ``Exchange`` is never sent a pre-vote.
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class RaftPeer:
         metadata: Callable[[], Mapping[str, str]],
         report_cluster: Callable[[bool], None],
         silence: float,
+        trusted: bool = False,
     ) -> None:
         self.peer = peer
         self.dropped = 0
@@ -82,6 +85,7 @@ class RaftPeer:
         self._metadata = metadata
         self._report_cluster = report_cluster
         self._silence = silence
+        self._trusted = trusted
         self._outbox: deque[Message] = deque()
         self._snapshot: InstallSnapshot | None = None
         self._work = Signal()
@@ -264,10 +268,15 @@ class RaftPeer:
     # --- peers without Exchange ------------------------------------------------------------------
 
     async def _ask_one_by_one(self, stub: RaftConsensusStub) -> None:
+        has_pre_vote: bool | None = False if self._trusted else None
         while True:
             message = await self._next()
+            if has_pre_vote is None and isinstance(message, VoteRequest) and message.pre_vote:
+                # A peer that keeps a log also knows pre-votes. A request of term 0 finds that out and raises no term.
+                probe = replace(message, term=0)
+                has_pre_vote = (await ask_vote(stub, probe, self._silence, self._metadata())).keeps_log
             match message:
-                case VoteRequest(pre_vote=True):
+                case VoteRequest(pre_vote=True) if not has_pre_vote:
                     # It has no pre-vote, so it cannot object; to ask it would raise its term.
                     answer: Message = VoteResponse(
                         message.term,

@@ -21,6 +21,7 @@ _CAN: Final = (
     "they get entries and heartbeats; their votes and acknowledgements promise nothing and do not count, and they get "
     "no votes, no snapshots and no leadership"
 )
+_TRUST: Final = "If they do store their log and their votes durably, list them in RaftConfig.trusted"
 _NEW: Final = (
     "they have lost their disk, or are started for the first time. In case they have forgotten promises, their votes "
     "and acknowledgements do not count until they have caught up, which needs nothing but time"
@@ -87,4 +88,4 @@ class PromiseNotice:
         if promises.possible(membership):
             keepers = ", ".join(sorted(membership.voters - promises.logless))
             return f"Of {keepers}, {len(membership.voters) // 2 + 1} have to be up to elect a leader and to commit"
-        return "No majority keeps a log: no leader is elected and nothing is committed"
+        return "No majority keeps a log: no leader is elected and nothing is committed. " + _TRUST

@@ -82,6 +82,10 @@ class Recognition:
         number = 0 if self._driver is None else self._driver.core.kinship.number
         return {_CLUSTER: str(number)} if number else {}
 
+    def trusts(self, name: str) -> bool:
+        """Whether a node is listed in ``RaftConfig.trusted``."""
+        return self._driver is not None and name in self._driver.core.config.trusted
+
     def relation(self, name: str, number: int) -> Relation:
         """Return what a node is that has this name and gives this number; 0 is none."""
         assert self._driver is not None

@@ -97,6 +97,9 @@ class RaftService(RaftConsensusBase):
     async def append_entries(self, request: AppendEntriesRequestProto) -> AppendEntriesResponseProto:
         """Answer a leader."""
         message = self._decode(append_from_proto, request)
+        # A leader of Orbit-RS sends and commits no entries, and does not number its heartbeats as ours does.
+        if not (message.entries or message.leader_commit or message.context):
+            message = replace(message, keeps_log=False)
         answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
         assert isinstance(answer, AppendEntriesResponse)
         return append_response_to_proto(answer)

@@ -1,5 +1,8 @@
 """The names of Orbit-RS: those of its requests, and those that our own objects answer to."""
 
+import re
+from pathlib import Path
+
 import anyio
 import pytest
 from hypothesis import given
@@ -150,3 +153,22 @@ def test_what_is_gathered_is_the_same():
     """But for the two requests, every class of the module is the library's own."""
     own = [name for name in orbit_rs.__all__ if getattr(getattr(orbit_rs, name), "__module__", "") == orbit_rs.__name__]
     assert own == ["AppendEntriesRequest", "VoteRequest"]
+
+
+def test_every_name_in_the_documented_table_can_be_imported():
+    page = (Path(__file__).parents[2] / "docs" / "orbit-rs.md").read_text("utf-8")
+    rows = [line.split(" | ") for line in page.partition("## Names")[2].partition("\n## ")[0].splitlines()]
+    names = {name for row in rows if len(row) == 3 for name in re.findall(r"`(\w+)", row[1])}
+    assert "RaftConsensusStub" in names
+    assert (names | {"StateKind", "VoteKind"}) - set(orbit_rs.__all__) == set()
+
+
+def test_ids_in_messages_equal_the_node_id_and_its_text():
+    for name in (
+        messages.VoteRequest(1, str(NODE), "", 0, 0).candidate_id,
+        messages.VoteResponse(1, str(NODE), "", granted=True).voter_id,
+        messages.AppendEntriesRequest(1, str(NODE), "", 0, 0).leader_id,
+        AppendEntriesResponse(1, str(NODE), "", success=True).follower_id,
+    ):
+        assert [name == NODE, NODE == name, name != NODE, name == NodeId("n2")] == [True, True, False, False]  # noqa: SIM300
+        assert (name, hash(name)) == ("default:n1", hash("default:n1"))

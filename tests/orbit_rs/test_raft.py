@@ -6,10 +6,15 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net.errors import NotLeader, ProposalDropped
+from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped
 from orbit_net.model import NodeId
+from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto
+from orbit_net.proto.orbit.consensus.services import RaftConsensusBase, RaftConsensusStub
+from orbit_net.raft import AppendEntriesResponse, RaftConsensus, RaftService, Role
 from support.orbit_rs import OrbitRsNode
 from support.raftmembers import CONFIG, running, stand
+from support.raftnet import Net
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -60,6 +65,7 @@ async def test_without_a_majority_that_keeps_a_log_nothing_is_committed(theirs, 
         [record] = [r for r in caplog.records if getattr(r, "members_without_log", None) == sorted(names)]
         assert record.levelname == "WARNING"
         assert "no leader is elected and nothing is committed" in record.message
+        assert "RaftConfig.trusted" in record.message
 
 
 @VERSIONS
@@ -104,3 +110,44 @@ async def test_a_trusted_leader_of_theirs_is_followed_to_no_effect(version):
                 await node.kv.put("k", 1)
             tasks.cancel_scope.cancel()
         assert node.store.values == {}
+
+
+@pytest.mark.parametrize(("keeps_log", "role"), [(False, Role.LEADER), (True, Role.FOLLOWER)])
+async def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log, role):
+    leader = Net(3).elect("a")
+    leader.step(AppendEntriesResponse(leader.term + 1, "c", "a", success=False, keeps_log=keeps_log))
+    assert leader.role is role
+
+
+async def test_proposal_is_dropped_while_a_node_of_theirs_leads(caplog):
+    async with running("") as cluster:
+        node = await cluster.start("a", "axy")
+        async with Channel(node.address) as channel:
+            await RaftConsensusStub(channel).append_entries(AppendEntriesRequestProto(term=5, leader_id="(default:x)"))
+        with pytest.raises(ProposalDropped, match="default:x, which leads, keeps no log"):
+            await node.kv.put("k", 1)
+        assert node.consensus.logless == {"default:x"}
+        assert "these members keep no log: default:x" in caplog.text
+
+
+async def test_transport_with_only_the_three_calls_is_rejected():
+    class Trait:
+        async def send_vote_request(self, target, request): ...
+        async def send_append_entries(self, target, request): ...
+        async def broadcast_heartbeat(self, nodes, request): ...
+
+    async with RaftConsensus(NodeId("a"), [NodeId("a")]) as consensus:
+        with pytest.raises(ConfigurationError, match="Trait is no RaftTransport: it lacks run and send"):
+            await consensus.start(Trait())
+
+
+async def test_our_nodes_elect_and_commit_over_the_two_unary_calls(monkeypatch):
+    """The election starts with a pre-vote, as it does after a timeout."""
+    monkeypatch.setattr(RaftService, "exchange", RaftConsensusBase.exchange)
+    async with running("abc") as cluster:
+        node = cluster["a"]
+        node.consensus._driver.core._campaign()
+        await until(node.consensus.is_leader)
+        await node.kv.put("k", 1)
+        assert all(peer.legacy for peer in node.transport._peers.values())
+        assert not any(member.consensus.logless for member in cluster)

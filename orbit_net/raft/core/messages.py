@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, TypeAlias
 
+from orbit_net.model import NodeId
 from orbit_net.raft.core.membership import Membership
 
 if TYPE_CHECKING:
@@ -31,6 +32,19 @@ __all__ = [
 
 
 Context: TypeAlias = "tuple[tuple[str, str], ...]"
+
+
+class _NodeName(str):
+    """The name of a node. It also equals the node's :class:`NodeId`, which is what Orbit-RS has in these fields."""
+
+    __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return super().__eq__(str(other) if isinstance(other, NodeId) else other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
 
 class Role(Enum):
@@ -122,7 +136,7 @@ class VoteRequest:
     @property
     def candidate_id(self) -> str:
         """Figure 2's name for the ``sender``."""
-        return self.sender
+        return _NodeName(self.sender)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,14 +166,15 @@ class VoteResponse:
     @property
     def voter_id(self) -> str:
         """The wire's name for the ``sender``."""
-        return self.sender
+        return _NodeName(self.sender)
 
 
 @dataclass(frozen=True, slots=True)
 class AppendEntriesRequest:
     """AppendEntries (figure 2); a heartbeat has no entries. ``context`` is repeated in the answer.
 
-    ``admitted_log`` is that of a newcomer whose word counts from now on.
+    ``admitted_log`` is that of a newcomer whose word counts from now on. ``keeps_log`` is false for a heartbeat of a
+    leader of Orbit-RS; the receiver sets it.
     """
 
     term: int
@@ -171,11 +186,12 @@ class AppendEntriesRequest:
     leader_commit: int = 0
     context: int = 0
     admitted_log: int = 0
+    keeps_log: bool = field(default=True, repr=False)
 
     @property
     def leader_id(self) -> str:
         """Figure 2's name for the ``sender``."""
-        return self.sender
+        return _NodeName(self.sender)
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +219,7 @@ class AppendEntriesResponse:
     @property
     def follower_id(self) -> str:
         """The wire's name for the ``sender``."""
-        return self.sender
+        return _NodeName(self.sender)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Set
 
     from orbit_net.raft.core.membership import Membership
-    from orbit_net.raft.core.messages import AppendEntriesResponse, VoteRequest, VoteResponse
+    from orbit_net.raft.core.messages import AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse
 
 __all__ = ["Promises"]
 
@@ -49,7 +49,7 @@ class Promises:
         if newcomer is not (member in self.newcomers):
             self.newcomers = self.newcomers | {member} if newcomer else self.newcomers - {member}
 
-    def counts(self, message: VoteRequest | VoteResponse | AppendEntriesResponse) -> bool:
+    def counts(self, message: VoteRequest | VoteResponse | AppendEntriesRequest | AppendEntriesResponse) -> bool:
         """Return whether its sender keeps what it says, and take note of that."""
         sender = message.sender
         keeps = message.keeps_log or sender in self._trusted

@@ -342,6 +342,8 @@ class RaftCore:
                     return
                 if not message.pre_vote:
                     self._become_follower(message.term, None)
+            elif self._is_disruptive(message):
+                return
             # A granted pre-vote names the term that was asked for, which nobody is in yet.
             elif not (isinstance(message, VoteResponse) and message.pre_vote and message.granted):
                 from_leader = isinstance(message, AppendEntriesRequest | InstallSnapshot)
@@ -367,6 +369,13 @@ class RaftCore:
                 # No pre-vote: the others hear their leader well, and would say no.
                 if asked and self.role is not Role.LEADER and self.id in self.log.voters:
                     self._campaign(forced=True)
+
+    def _is_disruptive(self, message: Message) -> bool:
+        """Whether a message of a higher term is the response of a member without a log, while there is a leader."""
+        # A node of Orbit-RS has no pre-vote: after a pause it raises its term. No majority needs it, so it is ignored.
+        if self.leader is None or not isinstance(message, VoteResponse | AppendEntriesResponse):
+            return False
+        return not self.promises.counts(message)
 
     def _lease_forbids(self, request: VoteRequest) -> bool:
         """Whether a leader may still count on this node: it was heard within the shortest election timeout (§6)."""
@@ -463,6 +472,8 @@ class RaftCore:
         self._timer.hear_leader()
 
     def _on_append(self, request: AppendEntriesRequest) -> None:
+        if not request.keeps_log:
+            self.promises.counts(request)
         log, answer = self.log, match_entries(self.log, request)
         if answer is None:
             self.refusals.add(request.sender, "has other entries of the same terms: one of the two logs is made up")
