@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net.keyspace.core.refusals import NO_LEADER
+from orbit_net.keyspace.core.refusals import NO_LEADER, STOPPED
 from orbit_net.raft import RaftEventHandler
 from orbit_net.tasks import Signal
 
@@ -54,6 +54,11 @@ class LeaderNews(RaftEventHandler):
                     await self._changed.wait()
                 continue
             raise GRPCError(*NO_LEADER)
+
+    async def until_stopped(self) -> None:
+        """Wait until Raft has stopped on this node, and raise :class:`GRPCError` or the cause."""
+        await self._consensus.wait_stopped()
+        raise GRPCError(*STOPPED)
 
     def __repr__(self) -> str:
         return f"<LeaderNews of {self._consensus.node_id}: {self._consensus.get_leader()}>"

@@ -16,12 +16,13 @@ from orbit_net.errors import (
     NotLeader,
     OutcomeUnknown,
     ProposalDropped,
-    RaftError,
     RpcError,
 )
 from orbit_net.keyspace.core.commands import encode_request
-from orbit_net.keyspace.core.refusals import LEADER_CHANGED, NO_LEADER, NOT_STARTED, STOPPED, TIMED_OUT, TOO_LARGE
+from orbit_net.keyspace.core.refusals import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
+from orbit_net.proto.etcdserverpb import CompactionRequest
 from orbit_net.raft.call_channels import CallChannels
+from orbit_net.raft.consensus import announce_commit, wait_until
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.tasks import Openable
@@ -33,7 +34,9 @@ if TYPE_CHECKING:
     from orbit_net.client import Channel
     from orbit_net.client.channel_factory import ChannelFactory
     from orbit_net.keyspace.core.commands import KeyspaceRequest
+    from orbit_net.keyspace.core.keyspace import Keyspace
     from orbit_net.keyspace.member_list import MemberList
+    from orbit_net.proto.etcdserverpb import ResponseHeader
     from orbit_net.raft import RaftConsensus
 
 __all__ = ["SENT_ON", "LeaderRoute"]
@@ -54,9 +57,14 @@ class LeaderRoute(Openable):
 
     What certainly was not done is tried again, for the ``proposal_timeout`` of Raft's config at the most; what may have
     been done is not, and ends with UNAVAILABLE, as in etcd. The errors are etcd's.
+
+    No response has a revision that this node has not applied: clients read at that revision next, from the same node.
     """
 
-    def __init__(self, consensus: RaftConsensus, members: MemberList, factory: ChannelFactory) -> None:
+    def __init__(
+        self, consensus: RaftConsensus, keyspace: Keyspace, members: MemberList, factory: ChannelFactory
+    ) -> None:
+        self._keyspace = keyspace
         self._consensus = consensus
         self._members = members
         self._channels = CallChannels(factory)
@@ -87,7 +95,11 @@ class LeaderRoute(Openable):
             answer: Answer = self._members.sign(applied.result)
             return answer
 
-        return await self.lead(here, there)
+        answer = await self._lead_and_apply(here, there)
+        if isinstance(request, CompactionRequest):  # which makes no revision
+            revision = request.revision
+            await self._wait(lambda: self._keyspace.versions.compacted >= revision)
+        return answer
 
     async def read(
         self, read: Callable[[], Answer], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
@@ -96,9 +108,30 @@ class LeaderRoute(Openable):
 
         async def here() -> Answer:
             await self._consensus.read_index()
+            await self.wait_consistent()
             return self._members.sign(read())
 
-        return await self.lead(here, there)
+        return await self._lead_and_apply(here, there)
+
+    async def wait_consistent(self, timeout: Timeout = None) -> None:
+        """Wait until no command is partly applied. Raises :class:`RaftError` on a timeout or when the node stops."""
+        while self._keyspace.versions.busy:
+            await self._wait(lambda: not self._keyspace.versions.busy, timeout)
+
+    async def _wait(self, condition: Callable[[], bool], timeout: Timeout = None) -> None:
+        if not condition():
+            await wait_until(self._consensus, condition, timeout)
+
+    async def _lead_and_apply(
+        self, here: Callable[[], Awaitable[Answer]], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
+    ) -> Answer:
+        """Get the leader's response, and wait until this node has applied its revision."""
+        answer = await self._route(here, there, None)
+        if _was_sent_on():
+            announce_commit(self._consensus)  # the member that has forwarded the request waits for it
+        revision = _header(answer).revision
+        await self._wait(lambda: self._keyspace.revision >= revision)
+        return answer
 
     async def lead(
         self,
@@ -109,8 +142,19 @@ class LeaderRoute(Openable):
     ) -> Answer:
         """Await ``here()`` if this node leads, else ``there(channel, options)`` with a channel to the node that does.
 
-        ``here`` raises :class:`NotLeader` or :class:`ProposalDropped` only where it has done nothing.
+        ``here`` raises :class:`NotLeader` or :class:`ProposalDropped` only where it has done nothing. This is for
+        requests that neither read nor write keys, so the response gets this node's revision instead of waiting.
         """
+        answer = await self._route(here, there, timeout)
+        _header(answer).revision = self._keyspace.revision
+        return answer
+
+    async def _route(
+        self,
+        here: Callable[[], Awaitable[Answer]],
+        there: Callable[[Channel, CallOptions], Awaitable[Answer]],
+        timeout: Timeout,
+    ) -> Answer:
         until = anyio.current_time() + self._consensus.config.limit(timeout)
         while True:
             try:
@@ -120,12 +164,6 @@ class LeaderRoute(Openable):
             except (NotLeader, ProposalDropped) as error:
                 if _was_sent_on() or anyio.current_time() + _PAUSE >= until:
                     raise GRPCError(*LEADER_CHANGED) from error
-            except OutcomeUnknown as error:
-                raise GRPCError(*TIMED_OUT) from error
-            except ConfigurationError as error:
-                raise GRPCError(*NOT_STARTED) from error
-            except RaftError as error:
-                raise GRPCError(*STOPPED) from error
             await anyio.sleep(_PAUSE)
 
     async def _send_on(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], until: float) -> Answer:
@@ -145,10 +183,13 @@ class LeaderRoute(Openable):
         )
         try:
             return await there(self.channel(address), options)
+        except ConfigurationError as error:
+            raise GRPCError(Status.UNAVAILABLE, f"etcdserver: cannot reach the leader {leader}: {error}") from error
         except RpcError as error:
             if isinstance(error.__cause__, ConnectError) or (error.status, error.message) == LEADER_CHANGED:
                 raise NotLeader(str(leader)) from error
-            if isinstance(error, DeadlineExceeded):
+            # UNKNOWN is what a leader of 3c412de reports when its storage fails.
+            if isinstance(error, DeadlineExceeded) or error.status is Status.UNKNOWN:
                 raise GRPCError(*TIMED_OUT) from error
             text = error.message or ""
             if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):
@@ -157,6 +198,11 @@ class LeaderRoute(Openable):
 
     def __repr__(self) -> str:
         return f"<LeaderRoute of {self._consensus.node_id}, {self._channels!r}>"
+
+
+def _header(answer: Any) -> ResponseHeader:
+    header: ResponseHeader = answer.header
+    return header
 
 
 def _was_sent_on() -> bool:

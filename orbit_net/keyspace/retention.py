@@ -8,6 +8,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import OrbitError
+from orbit_net.keyspace.core.changes import size_of
 from orbit_net.keyspace.core.commands import encode_request
 from orbit_net.proto.etcdserverpb import CompactionRequest
 from orbit_net.tasks import Signal
@@ -41,7 +42,7 @@ class Retention:
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
         """Take notice of a revision."""
-        self._grown += sum(len(pair.key) + len(pair.value) for pair in keys)
+        self._grown += size_of(keys)
         if self._is_due():
             self._changed.set()
 

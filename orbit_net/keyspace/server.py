@@ -89,12 +89,12 @@ class KeyspaceServer(Openable):
         self._retention = Retention(consensus, keyspace, config.history, config.history_size)
         self._news = LeaderNews(consensus, self._update)
         self._members = MemberList(consensus, addresses, "http" if tls is None else "https")
-        self._route = LeaderRoute(consensus, self._members, factory)
-        guard, members, route = Guard(security), self._members, self._route
+        self._route = LeaderRoute(consensus, keyspace, self._members, factory)
+        guard, members, route = Guard(consensus), self._members, self._route
         self._cluster = ClusterService(guard, consensus, keyspace, route, members)
         self.services: list[Service] = [
             KeyValueService(guard, keyspace, route, members, config.max_size),
-            WatchService(guard, keyspace, self._watches, members, self._news, config.progress_interval),
+            WatchService(guard, keyspace, self._watches, members, route, self._news, config.progress_interval),
             LeaseService(
                 guard, keyspace, route, members, self._lessor, least=config.least_lease, random=random or Random()
             ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -10,20 +11,23 @@ import anyio
 import anyio.lowlevel
 from grpclib.exceptions import GRPCError
 
+from orbit_net.codec import Codec
 from orbit_net.keyspace.core.refusals import COMPACTED, STOPPED
+from orbit_net.keyspace.core.versions import STEP
 from orbit_net.keyspace.core.watches import Watch
 from orbit_net.proto.etcdserverpb import WatchResponse
 from orbit_net.tasks import Signal
 from orbit_net.together import together
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
 
     from orbit_net.keyspace.core.keyspace import Keyspace
     from orbit_net.keyspace.core.watches import Watches
+    from orbit_net.keyspace.leader_route import LeaderRoute
     from orbit_net.keyspace.member_list import MemberList
     from orbit_net.proto.etcdserverpb import ResponseHeader, WatchCreateRequest, WatchRequest
-    from orbit_net.proto.mvccpb import Event
+    from orbit_net.proto.mvccpb import Event, KeyValue
     from orbit_net.server import ServerStream
 
 __all__ = ["WatchStream"]
@@ -34,6 +38,9 @@ _REVISIONS: Final = 1_000
 """Revisions that one answer looks at: the other watches have their turns between."""
 _SIZE: Final = 1_048_576
 """Bytes of keys and values after which an answer takes no further revision, and in fragments no further event."""
+_CHANGES: Final = 5 * STEP
+"""Changes after which an answer takes no further revision. A revision with more is encoded in steps."""
+_codec: Final = Codec()
 
 
 class WatchStream:
@@ -50,12 +57,14 @@ class WatchStream:
         keyspace: Keyspace,
         watches: Watches,
         members: MemberList,
+        route: LeaderRoute,
         progress_interval: float,
     ) -> None:
         self._stream = stream
         self._keyspace = keyspace
         self._watches = watches
         self._members = members
+        self._route = route
         self._interval = progress_interval
         self._open: dict[int, Watch] = {}
         self._answers: deque[Callable[[], WatchResponse]] = deque()
@@ -63,7 +72,7 @@ class WatchStream:
         self._changed = Signal()
         self._answered = Signal()
         self._number = 0  # of the next watch that is given none
-        self._progressive = 0  # watches that want to hear how far they are
+        self._progress_due: dict[Watch, float] = {}  # of those with ``progress_notify``, the earliest first
 
     async def run(self, *guards: Callable[[], Awaitable[None]]) -> None:
         """Serve until the client ends the call, or one of ``guards`` raises.
@@ -117,7 +126,7 @@ class WatchStream:
         watch = Watch(number, request, request.start_revision or revision + 1, self._wake)
         self._open[number] = watch
         self._watches.add(watch)
-        self._progressive += request.progress_notify
+        self._schedule_progress(watch)
         if watch.next <= revision:
             watch.look_from(watch.next)
         return WatchResponse(header=header, watch_id=number, created=True)
@@ -134,7 +143,12 @@ class WatchStream:
     def _close(self, watch: Watch) -> None:
         del self._open[watch.number]
         self._watches.remove(watch)
-        self._progressive -= watch.request.progress_notify
+        self._progress_due.pop(watch, None)
+
+    def _schedule_progress(self, watch: Watch) -> None:
+        if watch.request.progress_notify and self._open.get(watch.number) is watch:
+            self._progress_due.pop(watch, None)
+            self._progress_due[watch] = anyio.current_time() + self._interval
 
     def _wake(self, watch: Watch) -> None:
         self._behind.append(watch)
@@ -144,27 +158,28 @@ class WatchStream:
 
     async def _tell(self) -> None:
         while True:
+            # A progress notification must not name a revision whose watches are still being woken.
+            await self._route.wait_consistent(math.inf)
             if self._stream.draining:
                 raise GRPCError(*STOPPED)
+            quiet, due = next(iter(self._progress_due.items()), (None, math.inf))
             if self._answers:
                 await self._stream.send_message(self._answers[0]())
                 self._answers.popleft()
                 self._answered.set()
+            elif quiet is not None and due <= anyio.current_time():
+                await self._notify_progress(quiet)
             elif self._behind:
                 await self._catch_up(self._behind.popleft())
             else:
-                await self._wait()
+                with anyio.move_on_at(due):
+                    await self._changed.wait()
 
-    async def _wait(self) -> None:
-        if not self._progressive:
-            await self._changed.wait()
-            return
-        with anyio.move_on_after(self._interval):
-            await self._changed.wait()
-            return
-        for watch in list(self._open.values()):
-            if watch.request.progress_notify and not watch.behind:
-                await self._stream.send_message(WatchResponse(header=self._header(), watch_id=watch.number))
+    async def _notify_progress(self, watch: Watch) -> None:
+        """Send the revision up to which a watch has had all its events."""
+        self._schedule_progress(watch)
+        header = self._members.header(watch.next - 1) if watch.behind else self._header()
+        await self._stream.send_message(WatchResponse(header=header, watch_id=watch.number))
 
     async def _catch_up(self, watch: Watch) -> None:
         """Tell a watch some of its news, and have it come again if there may be more."""
@@ -177,10 +192,14 @@ class WatchStream:
             gone.compact_revision = versions.compacted
             await self._stream.send_message(gone)
             return
-        events, following = self._read(watch)
-        for answer in self._answers_with(watch, events, following - 1):
-            await self._stream.send_message(answer)
-        if not events:
+        changes = watch.changes(versions, watch.next)
+        if len(changes) > _CHANGES:
+            following = watch.next + 1
+            await self._send_large(watch, changes)
+        else:
+            events, following = self._read(watch)
+            for answer in self._answers_with(watch, events, following - 1):
+                await self._send_events(watch, answer)
             await anyio.lowlevel.checkpoint()
         watch.next = following
         if following <= self._keyspace.revision:
@@ -188,15 +207,46 @@ class WatchStream:
         else:
             watch.behind = False
 
+    async def _send_events(self, watch: Watch, answer: WatchResponse) -> None:
+        await self._stream.send_message(answer)
+        self._schedule_progress(watch)
+
+    async def _send_large(self, watch: Watch, changes: Sequence[KeyValue]) -> None:
+        """Send the events of one large revision, yielding to the event loop while they are built and encoded."""
+        versions, header = self._keyspace.versions, self._members.header(watch.next)
+        encoded = bytearray()
+
+        async def send(*, fragment: bool) -> None:
+            answer = WatchResponse(header=header, watch_id=watch.number, fragment=fragment)
+            # Concatenated protobuf messages are one message, and unknown fields are written as they are.
+            answer._unknown_fields = bytes(encoded)  # noqa: SLF001
+            encoded.clear()
+            await self._send_events(watch, answer)
+
+        for start in range(0, len(changes), STEP):
+            events = list(watch.events(versions, changes[start : start + STEP]))
+            for part, _ in _parts(events, whole=False):
+                data = _codec.encode(WatchResponse(events=part), WatchResponse)
+                if watch.request.fragment and encoded and len(encoded) + len(data) > _SIZE:
+                    await send(fragment=True)
+                encoded += data
+            await anyio.lowlevel.checkpoint()
+        if encoded:
+            await send(fragment=False)
+
     def _read(self, watch: Watch) -> tuple[list[Event], int]:
         """Return the next events, and the first revision that was not looked at."""
         versions = self._keyspace.versions
         events: list[Event] = []
-        size = 0
+        size = count = 0
         revision = watch.next
         last = min(versions.revision, revision + _REVISIONS - 1)
         while revision <= last and size < _SIZE:
-            for event in watch.events(versions, revision):
+            changes = watch.changes(versions, revision)
+            count += len(changes)
+            if count > _CHANGES:
+                break
+            for event in watch.events(versions, changes):
                 events.append(event)
                 size += _size(event)
             revision += 1

@@ -14,7 +14,7 @@ from orbit_net.raft.core.messages import Entry, Snapshot
 from orbit_net.raft.state_machine import is_incremental
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Generator, Iterable, Iterator
 
     from orbit_net.raft.core.messages import Ready
     from orbit_net.raft.state_machine import AnyStateMachine, StateMachine
@@ -26,6 +26,8 @@ _log = logging.getLogger("orbit_net.raft")
 
 _ENTRIES: Final = 1_000
 """Entries that are applied in one go: others have their turns between."""
+_WORK: Final = 2_000
+"""Units of work in one go, for a state machine that applies commands in steps. A unit is a few microseconds."""
 
 
 class MachineFailed(RaftError):
@@ -48,6 +50,9 @@ class Applier:
         self._waiters = waiters
         self._queue: deque[Entry | Snapshot] = deque()
         self._restoring: Iterator[None] | None = None
+        self._stepwise = _stepwise(machine)
+        self._applying: Generator[int, None, Any] | None = None
+        self._budget = 0
 
     def take(self, ready: Ready, leader: str | None) -> None:
         """Take over what the core hands out for the state machine."""
@@ -60,6 +65,7 @@ class Applier:
 
     def work(self) -> None:
         """Do a part of what waits. Raises :class:`MachineFailed` where a snapshot cannot be restored."""
+        self._budget = _WORK
         for _ in range(min(_ENTRIES, len(self._queue))):
             first = self._queue[0]
             if isinstance(first, Snapshot):
@@ -67,6 +73,8 @@ class Applier:
                     return
             else:
                 self._apply(first)
+                if self._applying is not None:
+                    break
             self.index = first.index
             self._queue.popleft()
         self._waiters.applied(self.index)
@@ -98,9 +106,8 @@ class Applier:
             self._waiters.reached(entry.index, entry.term)
         result: Any = None
         if entry.command:
-            self.grown += len(entry.command)
             try:
-                result = self._machine.apply(entry.index, decode_command(entry.command))
+                result = self._execute(entry)
             except Exception as error:  # noqa: BLE001 - a state machine may raise anything
                 if not self._waiters.failed(entry, error):
                     _log.debug("applying %d raised %s", entry.index, shown(error))
@@ -112,8 +119,35 @@ class Applier:
                 failure.__cause__ = error
                 self._waiters.failed(entry, failure)
                 return
-        if entry.index in self._waiters.entries:
+        if entry.index in self._waiters.entries and self._applying is None:
             self._waiters.done(entry, result)
+
+    def _execute(self, entry: Entry) -> Any:
+        """Run or resume a command. If the budget ends first, ``_applying`` is set and the result means nothing."""
+        steps, self._applying = self._applying, None
+        if steps is None:
+            self.grown += len(entry.command)
+            command = decode_command(entry.command)
+            if self._stepwise is None:
+                return self._machine.apply(entry.index, command)
+            steps = self._stepwise(entry.index, command)
+        try:
+            while self._budget > 0:
+                self._budget -= next(steps)
+        except StopIteration as end:
+            return end.value
+        self._applying = steps
+        return None
+
+
+def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, None, Any]] | None:
+    """Return the machine's ``_apply_steps``, unless its ``apply`` is overridden.
+
+    That is ``apply`` as a generator, which yields the work done since its last step. The key space has it, because
+    one command can delete millions of keys.
+    """
+    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
+    return getattr(machine, "_apply_steps", None) if "_apply_steps" in getattr(owner, "__dict__", ()) else None
 
 
 def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]:

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from orbit_net.raft.waiters import Waiter
     from orbit_net.security import ClusterSecurity
 
-__all__ = ["RaftConsensus"]
+__all__ = ["RaftConsensus", "announce_commit", "check_running", "wait_until"]
 
 
 class RaftConsensus(Openable):
@@ -411,3 +411,21 @@ class RaftConsensus(Openable):
     def __repr__(self) -> str:
         what = "not started" if self._driver is None else repr(self._driver.core)
         return f"<RaftConsensus {self.node_id}: {what}>"
+
+
+# --- for the key space; not public ---------------------------------------------------------------
+
+
+def check_running(consensus: RaftConsensus) -> None:
+    """Raise :class:`ConfigurationError` before the node has started, and :class:`RaftError` after it has stopped."""
+    consensus._started().check_running()  # noqa: SLF001
+
+
+async def wait_until(consensus: RaftConsensus, condition: Callable[[], bool], timeout: Timeout = None) -> None:
+    """Wait for a condition that is checked after each turn. Raises as :meth:`RaftConsensus.wait_leader` does."""
+    await consensus._until(condition, timeout)  # noqa: SLF001
+
+
+def announce_commit(consensus: RaftConsensus) -> None:
+    """Have the leader send its commit index now, and not within two ticks."""
+    consensus._started().announce_commit()  # noqa: SLF001

@@ -185,6 +185,15 @@ class Driver:
         if not self.stopped and len(self._intentions) < _INBOX:
             self._intend(lambda: self.core.report_unreachable(node))
 
+    def announce_commit(self) -> None:
+        """Send the commit index to the followers in the next turn, unless the driver has stopped or is overloaded."""
+        if not self.stopped and len(self._intentions) < _INBOX:
+            self._intend(self._tell_commit)
+
+    def _tell_commit(self) -> None:
+        if self.is_leader:
+            self.core.tell_commit()
+
     def _intend(self, action: Callable[[], None], waiter: Waiter | None = None) -> None:
         """Run ``action`` in the next turn; ``waiter`` gets its :class:`RaftError` or :class:`ConfigurationError`.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import cache
@@ -25,7 +26,7 @@ from orbit_net.wire.compression import decompress
 from orbit_net.wire.deframer import CompressedMessage, MessageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from types import TracebackType
 
     from anyio import CancelScope
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from orbit_net.server.server_context import ServerContext
     from orbit_net.wire.metadata import Metadata
 
-__all__ = ["ServerStream", "current_call"]
+__all__ = ["ServerStream", "current_call", "outside_stream_limit"]
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
@@ -58,6 +59,23 @@ def current_call() -> ServerStream[Any, Any]:
         return _current.get()
     except LookupError:
         raise LocalProtocolError("no call is being handled here") from None
+
+
+@contextmanager
+def outside_stream_limit(call: ServerStream[Any, Any]) -> Iterator[None]:
+    """Exempt a long-lived call from ``max_concurrent_streams``, for clients that use one connection for everything."""
+    connection = call._stream.connection  # noqa: SLF001
+
+    def exempt(change: int) -> None:
+        connection.wire.state.exempt(change)
+        if connection.wire.wants_write:
+            connection.wake_writer()
+
+    exempt(1)
+    try:
+        yield
+    finally:
+        exempt(-1)
 
 
 class ServerStream(ResponseWriter[Reply], Generic[Request, Reply]):

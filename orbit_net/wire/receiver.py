@@ -242,7 +242,7 @@ class Receiver:
             self._guard.reset()
             return  # RFC 9113 §6.8: streams above the announced id are ignored
         state.last_peer_stream_id = stream_id
-        limit = state.settings.max_concurrent_streams
+        limit = state.stream_limit
         # RFC 9113 §5.1.2. REFUSED_STREAM says that nothing was done (§8.7), so the client may send the call again at
         # once. It is counted as a reset: a client that knows our limit has no reason to pass it, but the SETTINGS may
         # still be under way.

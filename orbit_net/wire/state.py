@@ -30,11 +30,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from h2.errors import ErrorCodes
+from h2.settings import SettingCodes
 
 from orbit_net.errors import LocalProtocolError
 from orbit_net.wire.counters import Counters
 from orbit_net.wire.flow_control import FlowControl
-from orbit_net.wire.frames import DEFAULT_WINDOW, MAX_STREAM_ID, goaway_frame, reset_frame
+from orbit_net.wire.frames import DEFAULT_WINDOW, MAX_STREAM_ID, goaway_frame, reset_frame, settings_frame
 from orbit_net.wire.grammar import REQUEST, RESPONSE, Phase
 from orbit_net.wire.hpack import HeaderEncoder
 from orbit_net.wire.limits import FloodGuard, FloodLimits
@@ -50,6 +51,9 @@ if TYPE_CHECKING:
     from orbit_net.wire.settings import WireSettings
 
 __all__ = ["CLIENT", "SERVER", "ConnectionPhase", "ConnectionState", "Move"]
+
+_MAX_EXEMPT: Final = 10_000
+"""Streams of a connection that may be exempt from ``max_concurrent_streams``; further ones count against it."""
 
 
 class ConnectionPhase(IntEnum):
@@ -115,6 +119,7 @@ class ConnectionState:
         "client",
         "counters",
         "encoder",
+        "exempt_streams",
         "failure",
         "flow_control",
         "goaway_received",
@@ -132,6 +137,7 @@ class ConnectionState:
         "settings",
         "settings_acknowledged",
         "settings_due",
+        "stream_limit",
         "stream_window",
         "streams",
         "window",
@@ -153,6 +159,8 @@ class ConnectionState:
         self.peer = PeerSettings(peer_is_client=not client)
         self.streams: dict[int, Stream] = {}
         self.open_streams = 0
+        self.exempt_streams = 0
+        self.stream_limit = settings.max_concurrent_streams
         self.next_stream_id = 1
         self.last_peer_stream_id = 0
         self.highest_peer_stream_id = 0
@@ -169,6 +177,19 @@ class ConnectionState:
         self.outbox = Outbox(self.encoder, settings)
         self.flow_control = FlowControl(settings.connection_window, self.stream_window, self.streams, self.outbox)
         self.window = self.flow_control.window
+
+    def exempt(self, change: int) -> None:
+        """Count more or fewer streams that are exempt from ``max_concurrent_streams``, and announce the new limit.
+
+        The limit moves in steps of ``max_concurrent_streams``, so that few SETTINGS frames are sent. The caller wakes
+        the writer.
+        """
+        self.exempt_streams += change
+        base, exempt = self.settings.max_concurrent_streams, min(self.exempt_streams, _MAX_EXEMPT)
+        if self.failure is None and not base + exempt <= self.stream_limit < 3 * base + exempt and base < _MAX_EXEMPT:
+            self.stream_limit = 2 * base + exempt
+            self.settings_due += 1
+            self.outbox.control(settings_frame([(SettingCodes.MAX_CONCURRENT_STREAMS.value, self.stream_limit)]))
 
     # --- its life --------------------------------------------------------------------------------
 

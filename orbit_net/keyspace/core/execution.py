@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from itertools import islice
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from grpclib.exceptions import GRPCError
 
@@ -11,6 +12,7 @@ from orbit_net.keyspace.core.comparison import holds
 from orbit_net.keyspace.core.key_range import bounds
 from orbit_net.keyspace.core.range_query import read_range
 from orbit_net.keyspace.core.refusals import KEY_NOT_FOUND
+from orbit_net.keyspace.core.versions import STEP
 from orbit_net.proto.etcdserverpb import (
     DeleteRangeResponse,
     PutResponse,
@@ -21,13 +23,27 @@ from orbit_net.proto.etcdserverpb import (
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Generator, Iterable, Iterator
 
     from orbit_net.keyspace.core.leases import Leases
     from orbit_net.keyspace.core.versions import Versions
     from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 
-__all__ = ["Execution"]
+__all__ = ["Execution", "Steps", "complete"]
+
+Result = TypeVar("Result")
+Steps: TypeAlias = "Generator[int, None, Result]"
+"""Work that can be suspended: yields the number of keys of each step, and returns the result."""
+
+
+def complete(steps: Steps[Result]) -> Result:
+    """Run all steps and return the result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
 
 
 class Execution:
@@ -46,23 +62,32 @@ class Execution:
         self._check_put(request)
         return self._put(request)
 
-    def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
+    def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         """Delete keys."""
         start, end = bounds(request.key, request.range_end)
-        gone = self.delete(self._versions.range(start, end))
-        answer = DeleteRangeResponse(header=self._header(), deleted=len(gone))
-        if request.prev_kv:
-            answer.prev_kvs = gone
+        answer = DeleteRangeResponse()
+        while pairs := self._versions.range(start, end, limit=STEP):
+            self._delete(pairs)
+            answer.deleted += len(pairs)
+            if request.prev_kv:
+                answer.prev_kvs += pairs
+            yield len(pairs)
+        answer.header = self._header()
         return answer
 
-    def delete(self, pairs: list[KeyValue]) -> list[KeyValue]:
-        """Delete keys that are there, and return them."""
-        revision = self._versions.revision + 1
-        for pair in pairs:
-            self._record(pair, KeyValue(key=pair.key, mod_revision=revision))
-        return pairs
+    def delete_leased(self, lease: int) -> Steps[None]:
+        """Delete the keys of a lease."""
+        keys = yield from self._leases.sort_keys(lease)
+        while pairs := [self._versions.keys[key][-1] for key in islice(keys, STEP)]:
+            self._delete(pairs)
+            yield len(pairs)
 
-    def txn(self, request: TxnRequest) -> TxnResponse:
+    def _delete(self, pairs: list[KeyValue]) -> None:
+        self._versions.delete([pair.key for pair in pairs])
+        for pair in pairs:
+            self._leases.detach(pair)
+
+    def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
         """Compare, and do one list of operations or the other. Raises :class:`GRPCError` as the operations do."""
         branch = self._choose(request)
         # Everything is compared and checked before anything is done, as in etcd; and there, writes come first.
@@ -73,16 +98,12 @@ class Execution:
             reading = operation.request_range
             if reading is not None and reading.revision:
                 self._versions.check(reading.revision)
-        answer = self._do_all(branch)
+        answer = yield from self._do_all(branch)
         answer.header = self._header()
         return answer
 
     def _header(self) -> ResponseHeader:
         return ResponseHeader(revision=self._versions.revision + bool(self._versions.open))
-
-    def _record(self, before: KeyValue | None, pair: KeyValue) -> None:
-        self._versions.record(pair)
-        self._leases.move(before, pair)
 
     def _check_put(self, request: PutRequest) -> None:
         if (request.ignore_value or request.ignore_lease) and self._versions.get(request.key) is None:
@@ -100,7 +121,8 @@ class Execution:
             value=before.value if request.ignore_value and before is not None else request.value,
             lease=before.lease if request.ignore_lease and before is not None else request.lease,
         )
-        self._record(before, pair)
+        self._versions.record(pair)
+        self._leases.move(before, pair)
         answer = PutResponse(header=ResponseHeader(revision=revision))
         if request.prev_kv:
             answer.prev_kv = before
@@ -117,17 +139,19 @@ class Execution:
             [(one, None if one.request_txn is None else self._choose(one.request_txn)) for one in operations],
         )
 
-    def _do_all(self, branch: _Branch) -> TxnResponse:
-        answers = [self._do(operation, inner) for operation, inner in branch.chosen]
+    def _do_all(self, branch: _Branch) -> Steps[TxnResponse]:
+        answers = []
+        for operation, inner in branch.chosen:
+            answers.append((yield from self._do(operation, inner)))
         return TxnResponse(header=ResponseHeader(), succeeded=branch.succeeded, responses=answers)
 
-    def _do(self, operation: RequestOp, inner: _Branch | None) -> ResponseOp:
+    def _do(self, operation: RequestOp, inner: _Branch | None) -> Steps[ResponseOp]:
         if inner is not None:
-            return ResponseOp(response_txn=self._do_all(inner))
+            return ResponseOp(response_txn=(yield from self._do_all(inner)))
         if operation.request_put is not None:
             return ResponseOp(response_put=self._put(operation.request_put))
         if operation.request_delete_range is not None:
-            return ResponseOp(response_delete_range=self.delete_range(operation.request_delete_range))
+            return ResponseOp(response_delete_range=(yield from self.delete_range(operation.request_delete_range)))
         assert operation.request_range is not None
         return ResponseOp(response_range=read_range(self._versions, operation.request_range))
 

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net.keyspace.core.commands import decode_request
-from orbit_net.keyspace.core.execution import Execution
+from orbit_net.keyspace.core.execution import Execution, complete
 from orbit_net.keyspace.core.leases import Leases
 from orbit_net.keyspace.core.range_query import read_range
 from orbit_net.keyspace.core.refusals import LEASE_NOT_FOUND
 from orbit_net.keyspace.core.snapshot import read_parts, write_parts
-from orbit_net.keyspace.core.versions import Versions
+from orbit_net.keyspace.core.versions import STEP, Versions
 from orbit_net.proto.etcdserverpb import (
     CompactionRequest,
     CompactionResponse,
@@ -29,6 +30,8 @@ from orbit_net.proto.etcdserverpb import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from orbit_net.keyspace.core.commands import KeyspaceRequest
+    from orbit_net.keyspace.core.execution import Steps
     from orbit_net.proto.etcdserverpb import RangeRequest, RangeResponse, TxnResponse
     from orbit_net.proto.mvccpb import KeyValue
     from orbit_net.raft.commands import RaftCommand
@@ -43,7 +46,10 @@ class KeyspaceObserver(Protocol):
     """Told of what has changed, in the midst of the driver's turn: must not wait, and must not raise."""
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
-        """``revision`` has changed these keys; a deleted one has the ``version`` 0."""
+        """``revision`` has changed these keys; a deleted one has the ``version`` 0.
+
+        A revision of more than 1,000 keys is reported in several consecutive calls.
+        """
 
     def on_lease(self, lease: int, seconds: int) -> None:
         """A lease was granted for so many seconds, or, with 0, has ended."""
@@ -64,6 +70,7 @@ class Keyspace:
         self.leases = Leases()
         self._observers: tuple[KeyspaceObserver, ...] = ()
         self._execution = Execution(self.versions, self.leases)
+        self._running: Iterator[int] = iter(())
         self._verbs: dict[type[Any], Callable[[Any], Any]] = {
             PutRequest: lambda request: self._execution.put(request),
             DeleteRangeRequest: lambda request: self._execution.delete_range(request),
@@ -90,11 +97,18 @@ class Keyspace:
 
     def range(self, request: RangeRequest) -> RangeResponse:
         """Read what this node has. Raises :class:`GRPCError` for a revision that cannot be read."""
+        self._finish_command()
         return read_range(self.versions, request)
 
     def read_only_txn(self, request: TxnRequest) -> TxnResponse:
         """Carry out a transaction that changes nothing, on this node alone. Raises :class:`GRPCError` likewise."""
-        return self._execution.txn(request)
+        self._finish_command()
+        return complete(self._execution.txn(request))
+
+    def _finish_command(self) -> None:
+        """Complete a suspended command, so that no read sees a part of it. The services wait for it instead."""
+        while self.versions.open:
+            next(self._running)
 
     # --- as a state machine ----------------------------------------------------------------------
 
@@ -103,16 +117,33 @@ class Keyspace:
 
         Raises :class:`GRPCError` for what etcd refuses; nothing has changed then.
         """
+        return complete(self._apply_steps(index, command))
+
+    def _apply_steps(self, index: int, command: RaftCommand) -> Steps[Any]:
+        """Do the work of :meth:`apply` in steps, between which Raft sends and receives its messages."""
         request = decode_request(command)
         if request is None:
             return None
-        answer = self._verbs[type(request)](request)
-        changed = self.versions.commit()
-        if changed:
-            for observer in self._observers:
-                observer.on_change(self.versions.revision, changed)
-        self.versions.sweep()
-        return answer
+        answers: list[Any] = []
+        self._running = self._execute(request, answers.append)
+        yield from self._running
+        yield from self.versions.sweep()
+        return answers[0]
+
+    def _execute(self, request: KeyspaceRequest, respond: Callable[[Any], None]) -> Iterator[int]:
+        versions = self.versions
+        versions.busy = True
+        try:
+            answer = self._verbs[type(request)](request)
+            respond((yield from answer) if isinstance(answer, GeneratorType) else answer)
+            changed = versions.commit()
+            for start in range(0, len(changed), STEP):
+                step = changed[start : start + STEP]
+                for observer in self._observers:
+                    observer.on_change(versions.revision, step)
+                yield len(step)
+        finally:
+            versions.busy = False
 
     def _header(self) -> ResponseHeader:
         return ResponseHeader(revision=self.versions.revision + bool(self.versions.open))
@@ -127,12 +158,11 @@ class Keyspace:
             observer.on_lease(request.id, request.ttl)
         return LeaseGrantResponse(header=self._header(), id=request.id, ttl=request.ttl)
 
-    def _revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
+    def _revoke(self, request: LeaseRevokeRequest) -> Steps[LeaseRevokeResponse]:
         lease = request.id
         if lease not in self.leases.seconds:
             raise GRPCError(*LEASE_NOT_FOUND)
-        keys = self.versions.keys
-        self._execution.delete([keys[key][-1] for key in self.leases.keys(lease)])
+        yield from self._execution.delete_leased(lease)
         self.leases.revoke(lease)
         for observer in self._observers:
             observer.on_lease(lease, 0)

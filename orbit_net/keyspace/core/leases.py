@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import heapq
 from typing import TYPE_CHECKING
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net.keyspace.core.refusals import LEASE_EXISTS, LEASE_NOT_FOUND
+from orbit_net.keyspace.core.versions import STEP
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Generator, Iterable, Iterator
 
     from orbit_net.proto.mvccpb import KeyValue
 
@@ -43,18 +45,31 @@ class Leases:
         """Return the keys that end with a lease, sorted: every node deletes them in one order."""
         return sorted(self._keys.get(lease, ()))
 
+    def sort_keys(self, lease: int) -> Generator[int, None, Iterator[bytes]]:
+        """Return the same as :meth:`keys`, sorting in steps. Yields the number of keys of each step."""
+        keys, runs = list(self._keys.get(lease, ())), []
+        for start in range(0, len(keys), STEP):
+            runs.append(sorted(keys[start : start + STEP]))
+            yield len(runs[-1])
+        return heapq.merge(*runs)
+
     def move(self, before: KeyValue | None, after: KeyValue) -> None:
         """Attach a key that has changed to its lease, and to no other."""
         former = 0 if before is None else before.lease
         if former == after.lease:
             return
-        if former:
-            keys = self._keys[former]
-            keys.discard(after.key)
-            if not keys:
-                del self._keys[former]
+        if before is not None:
+            self.detach(before)
         if after.lease:
             self._keys.setdefault(after.lease, set()).add(after.key)
+
+    def detach(self, pair: KeyValue) -> None:
+        """Detach a key from its lease, if it has one."""
+        if pair.lease:
+            keys = self._keys[pair.lease]
+            keys.discard(pair.key)
+            if not keys:
+                del self._keys[pair.lease]
 
     def __repr__(self) -> str:
         return f"<Leases, {len(self.seconds)} of them, {len(self._keys)} with keys>"

@@ -10,7 +10,7 @@ from orbit_net.errors import DecodeError
 from orbit_net.proto.orbit.keyspace import GrantedLease, SnapshotPart
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from orbit_net.keyspace.core.leases import Leases
     from orbit_net.keyspace.core.versions import Versions
@@ -35,7 +35,7 @@ def write_parts(versions: Versions, leases: Leases) -> Iterator[bytes]:
 def _parts(
     head: SnapshotPart,
     parts: list[dict[bytes, list[KeyValue]]],
-    changes: dict[int, list[KeyValue]],
+    changes: dict[int, Sequence[KeyValue]],
     leases: dict[int, int],
 ) -> Iterator[bytes]:
     yield _framed(head)

@@ -5,21 +5,23 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_right
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net.keyspace.core.changes import CompactChanges, keys_of
 from orbit_net.keyspace.core.refusals import COMPACTED, FUTURE_REVISION
 from orbit_net.keyspace.core.sorted_keys import SortedKeys
+from orbit_net.proto.mvccpb import KeyValue
 from orbit_net.raft.copy_on_write import CopyOnWriteDict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
-    from orbit_net.proto.mvccpb import KeyValue
+__all__ = ["STEP", "Versions"]
 
-__all__ = ["Versions"]
-
+STEP: Final = 1_000
+"""Keys that are processed between two yields to the event loop."""
 _SWEPT: Final = 100
 """Revisions that one step of :meth:`Versions.sweep` clears away: more than one command adds, and soon done."""
 _revision_of: Final = attrgetter("mod_revision")
@@ -38,15 +40,20 @@ class Versions:
         self.compacted = -1
         self.size = 0
         """Bytes of the keys and values of all versions."""
-        self.changes: dict[int, list[KeyValue]] = {}
+        self.changes: dict[int, Sequence[KeyValue]] = {}
         """What each revision since ``compacted`` has changed, in order."""
-        self.open: list[KeyValue] = []
+        self.open: list[KeyValue | bytes] = []
         """What the command that is being carried out has changed."""
+        self.busy = False
+        """Whether a command is in progress: its changes are incomplete, or observers have not seen all of them."""
         self.keys: CopyOnWriteDict[bytes, list[KeyValue]] = CopyOnWriteDict()
-        """The versions of each key, the oldest first."""
+        """The versions of each key, the oldest first. The keys of a large deletion share a tombstone without a key."""
         self._live = SortedKeys()
         self._dead = SortedKeys()
         """The keys that are deleted, and were there at a revision that can be read."""
+        self._sizes: dict[int, int] = {}  # bytes of the keys and values in ``changes``
+        self._open_size = 0
+        self._tombstone: KeyValue | None = None  # of the open revision, if it is a large deletion
         self._oldest = 2  # of the revisions in ``changes``
 
     # --- reading ---------------------------------------------------------------------------------
@@ -110,15 +117,38 @@ class Versions:
                 old, new = (self._live, self._dead) if there else (self._dead, self._live)
                 old.remove(key)
                 new.add(key)
-        self.size += len(key) + len(pair.value)
+        size = len(key) + len(pair.value)
+        self.size += size
+        self._open_size += size
         self.open.append(pair)
 
-    def commit(self) -> list[KeyValue]:
+    def delete(self, keys: list[bytes]) -> None:
+        """Delete keys that are there."""
+        if len(self.open) + len(keys) < STEP:
+            for key in keys:
+                self.record(KeyValue(key=key, mod_revision=self.revision + 1))
+            return
+        if self._tombstone is None:
+            self._tombstone = KeyValue(mod_revision=self.revision + 1)
+        for key in keys:
+            self.keys[key].append(self._tombstone)
+            self._live.remove(key)
+            self._dead.add(key)
+        size = sum(map(len, keys))
+        self.size += size
+        self._open_size += size
+        self.open += keys
+
+    def commit(self) -> Sequence[KeyValue]:
         """Make a revision of what was recorded, if anything was, and return that."""
-        changed, self.open = self.open, []
+        changed = cast("Sequence[KeyValue]", self.open)
+        if self._tombstone is not None:
+            changed = CompactChanges(self.open, self.revision + 1)
+        self.open, self._tombstone = [], None
         if changed:
             self.revision += 1
             self.changes[self.revision] = changed
+            self._sizes[self.revision], self._open_size = self._open_size, 0
         return changed
 
     # --- forgetting ------------------------------------------------------------------------------
@@ -135,18 +165,23 @@ class Versions:
         """Return the first of the latest revisions, ``most`` of them or as many as have ``size`` bytes, and these."""
         revision, total = self.revision, 0
         while revision > max(self.compacted, self.revision - most, 1):
-            more = sum(len(pair.key) + len(pair.value) for pair in self.changes[revision])
+            more = self._sizes[revision]
             if total + more > size:
                 break
             revision, total = revision - 1, total + more
         return revision, total
 
-    def sweep(self, most: int = _SWEPT) -> None:
-        """Clear away what cannot be read any more, of ``most`` revisions."""
+    def sweep(self, most: int = _SWEPT) -> Iterator[int]:
+        """Clear away what cannot be read any more, of ``most`` revisions. Yields the number of keys of each step."""
         for revision in range(self._oldest, min(self.compacted, self._oldest + most)):
             self._oldest += 1
-            for pair in self.changes.pop(revision, ()):
-                self._trim(pair.key)
+            self._sizes.pop(revision, None)
+            changes = self.changes.pop(revision, ())
+            for start in range(0, len(changes), STEP):
+                keys = keys_of(changes[start : start + STEP])
+                for key in keys:
+                    self._trim(key)
+                yield len(keys)
 
     def _trim(self, key: bytes) -> None:
         versions = self.keys.get(key)
@@ -179,13 +214,15 @@ class Versions:
         """Take a key as it was at ``compacted``."""
         self.record(pair)
         self.open.clear()
+        self._open_size = 0
 
     def replay(self, pair: KeyValue) -> None:
         """Take what has happened since, in order; what made the revision ``compacted`` is there already."""
         if pair.mod_revision > self.compacted:
-            self.record(pair)
-            self.open.clear()
-        self.changes.setdefault(pair.mod_revision, []).append(pair)
+            self.load(pair)
+        revision = pair.mod_revision
+        cast("list[KeyValue]", self.changes.setdefault(revision, [])).append(pair)
+        self._sizes[revision] = self._sizes.get(revision, 0) + len(pair.key) + len(pair.value)
 
     def __repr__(self) -> str:
         return f"<Versions at {self.revision}, readable from {max(self.compacted, 1)}>"

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, TypeVar
 
+from orbit_net.keyspace.core.changes import keys_of
 from orbit_net.keyspace.core.key_range import bounds
+from orbit_net.keyspace.core.versions import STEP
 from orbit_net.proto.etcdserverpb import WatchCreateRequestFilterType
-from orbit_net.proto.mvccpb import Event, EventEventType
+from orbit_net.proto.mvccpb import Event, EventEventType, KeyValue
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from orbit_net.keyspace.core.versions import Versions
     from orbit_net.proto.etcdserverpb import WatchCreateRequest
-    from orbit_net.proto.mvccpb import KeyValue
 
 __all__ = ["Watch", "Watches"]
 
@@ -51,13 +53,22 @@ class Watch:
             self.behind = True
             self.wake(self)
 
-    def events(self, versions: Versions, revision: int) -> Iterator[Event]:
-        """Yield what it wants to know of a revision."""
+    def changes(self, versions: Versions, revision: int) -> Sequence[KeyValue]:
+        """Return the changes of a revision that may concern this watch."""
+        changes = versions.changes.get(revision, ())
+        if len(changes) > STEP and not self.request.range_end and revision > versions.compacted:
+            key = self.span[0]
+            found = [pair for pair in versions.keys.get(key, ()) if pair.mod_revision == revision]
+            return [pair if pair.version else KeyValue(key=key, mod_revision=revision) for pair in found]
+        return changes
+
+    def events(self, versions: Versions, changes: Iterable[KeyValue]) -> Iterator[Event]:
+        """Yield the events that this watch wants of ``changes``."""
         start, end = self.span
-        for pair in versions.changes.get(revision, ()):
+        for pair in changes:
             if start <= pair.key and (end is None or pair.key < end) and self.wanted[not pair.version]:
                 kind = EventEventType.PUT if pair.version else EventEventType.DELETE
-                before = versions.get_at(pair.key, revision - 1) if self.request.prev_kv else None
+                before = versions.get_at(pair.key, pair.mod_revision - 1) if self.request.prev_kv else None
                 yield Event(type=kind, kv=pair, prev_kv=before)
 
 
@@ -84,14 +95,15 @@ class Watches:
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
         """Wake those whom a revision concerns."""
-        for pair in keys:
-            key = pair.key
+        ordered = sorted(keys_of(keys))
+        for key in ordered:
             for watch in self._keys.get(key, ()):
                 watch.notice(revision)
-            for (start, end), watches in self._ranges.items():
-                if start <= key and (end is None or key < end):
-                    for watch in watches:
-                        watch.notice(revision)
+        for (start, end), watches in self._ranges.items():
+            first = bisect_left(ordered, start)
+            if first < len(ordered) and (end is None or ordered[first] < end):
+                for watch in watches:
+                    watch.notice(revision)
 
     def on_restore(self, revision: int) -> None:
         """Have all look into the new history, from the revision on at which the old one ended."""

@@ -1,49 +1,73 @@
-"""Who may call the services of a key space."""
+"""What surrounds every call of a key space: authorization, and the status of a failure."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import logging
+from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net.errors import ConfigurationError
+from grpclib.exceptions import GRPCError
+
+from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
+from orbit_net.keyspace.core.refusals import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net.keyspace.leader_route import SENT_ON
 from orbit_net.model import NodeId
+from orbit_net.raft.consensus import check_running
 from orbit_net.security import MemberGate
 from orbit_net.server import Service
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
-    from orbit_net.security import ClusterSecurity
+    from orbit_net.raft import RaftConsensus
     from orbit_net.server import ServerStream
 
 __all__ = ["Guard", "Guarded"]
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 
 class Guard:
     """Asks the ``authorize`` of a :class:`ClusterSecurity` about each call; without one, everybody may do everything.
 
-    What another member has sent on was asked about there, if that is certain to be a member.
+    What another member has sent on was asked about there, if that is certain to be a member. A node whose Raft does
+    not run serves nothing, and no failure of storage or consensus ends a call with UNKNOWN.
     """
 
-    def __init__(self, security: ClusterSecurity | None) -> None:
-        self.security = security
+    def __init__(self, consensus: RaftConsensus) -> None:
+        self._consensus = consensus
+        self.security = security = consensus.recognition.security
         self._gate = MemberGate(None, None, security)
 
     def around(
         self, handle: Callable[[ServerStream[Any, Any]], Awaitable[None]]
     ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         """Return what handles a call if it may be made, and else ends it with PERMISSION_DENIED."""
-        if not self._gate.authorizes:
-            return handle
 
         async def allowed(stream: ServerStream[Any, Any]) -> None:
-            if not self._comes_from_member(stream):
+            if self._gate.authorizes and not self._comes_from_member(stream):
                 reason = self._gate.authorize(stream, stream.peer)
                 if reason is not None:
                     raise self._gate.refusal(stream.peer, reason)
-            await handle(stream)
+            try:
+                self._check_running()
+                await handle(stream)
+            except OutcomeUnknown as error:
+                raise GRPCError(*TIMED_OUT) from error
+            except (StorageError, RaftError, InternalError, DecodeError) as error:
+                self._check_running()  # the driver has logged why it stopped
+                _log.error("%s failed", stream.method, exc_info=True)
+                raise GRPCError(Status.INTERNAL, f"etcdserver: internal error ({type(error).__name__})") from error
 
         return allowed
+
+    def _check_running(self) -> None:
+        try:
+            check_running(self._consensus)
+        except ConfigurationError as error:
+            raise GRPCError(*NOT_STARTED) from error
+        except RaftError as error:
+            raise GRPCError(*STOPPED) from error
 
     def _comes_from_member(self, stream: ServerStream[Any, Any]) -> bool:
         sender: Any = stream.metadata.get(SENT_ON)

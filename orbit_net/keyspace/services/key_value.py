@@ -55,6 +55,7 @@ class KeyValueService(Guarded, KvBase):
         check_key(request)
         self._check_size(request)
         if request.serializable:
+            await self._route.wait_consistent()
             return self._members.sign(self._keyspace.range(request))
         return await self._route.read(
             lambda: self._keyspace.range(request), lambda channel, options: KvStub(channel).range(request, **options)
@@ -69,6 +70,7 @@ class KeyValueService(Guarded, KvBase):
     async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
         """Delete keys."""
         check_key(request)
+        self._check_deletion(request)
         return await self._route.propose(
             request, lambda channel, options: KvStub(channel).delete_range(request, **options)
         )
@@ -81,11 +83,15 @@ class KeyValueService(Guarded, KvBase):
             # One that only compares says nothing of what it may see: the newest, then.
             ranges = [operation.request_range for operation in operations if operation.request_range is not None]
             if ranges and all(one.serializable for one in ranges):
+                await self._route.wait_consistent()
                 return self._members.sign(self._keyspace.read_only_txn(request))
             return await self._route.read(
                 lambda: self._keyspace.read_only_txn(request),
                 lambda channel, options: KvStub(channel).txn(request, **options),
             )
+        for operation in operations:
+            if operation.request_delete_range is not None:
+                self._check_deletion(operation.request_delete_range)
         if any(operation.request_put is not None for operation in operations):
             self._check_space()
         return await self._route.propose(request, lambda channel, options: KvStub(channel).txn(request, **options))
@@ -100,6 +106,14 @@ class KeyValueService(Guarded, KvBase):
             count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
             if count > _LARGEST:
                 text = f"etcdserver: {count} keys are too many for one answer; ask for at most {_LARGEST} by a limit"
+                raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
+
+    def _check_deletion(self, request: DeleteRangeRequest) -> None:
+        """Reject a deletion whose response would have more keys than that of a read may."""
+        if request.prev_kv and request.range_end:
+            count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
+            if count > _LARGEST:
+                text = f"etcdserver: {count} keys are too many for one answer; delete them without prev_kv"
                 raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
 
     def _check_space(self) -> None:

@@ -17,6 +17,7 @@ from orbit_net.proto.etcdserverpb import (
     ResponseHeader,
 )
 from orbit_net.proto.etcdserverpb.services import LeaseBase, LeaseStub
+from orbit_net.server.call import outside_stream_limit
 
 if TYPE_CHECKING:
     from random import Random
@@ -84,8 +85,9 @@ class LeaseService(Guarded, LeaseBase):
 
     async def lease_keep_alive(self, stream: ServerStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         """Prolong leases, one after the other."""
-        async for request in stream:
-            await stream.send_message(await self._keep_alive(request))
+        with outside_stream_limit(stream):
+            async for request in stream:
+                await stream.send_message(await self._keep_alive(request))
 
     async def _keep_alive(self, request: LeaseKeepAliveRequest) -> LeaseKeepAliveResponse:
         async def here() -> LeaseKeepAliveResponse:
@@ -105,9 +107,10 @@ class LeaseService(Guarded, LeaseBase):
 
         async def here() -> LeaseTimeToLiveResponse:
             remaining = await self._lessor.remaining(request.id)
+            await self._route.wait_consistent()
             answer = LeaseTimeToLiveResponse(header=self._header(), id=request.id, ttl=-1)
-            if remaining is not None:
-                leases = self._keyspace.leases
+            leases = self._keyspace.leases
+            if remaining is not None and request.id in leases.seconds:
                 answer.ttl, answer.granted_ttl = remaining, leases.seconds[request.id]
                 answer.keys = list(leases.keys(request.id)) if request.keys else []
             return answer

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 from orbit_net.keyspace.services.guard import Guarded
 from orbit_net.keyspace.watch_stream import WatchStream
 from orbit_net.proto.etcdserverpb.services import WatchBase
+from orbit_net.server.call import outside_stream_limit
 
 if TYPE_CHECKING:
     from orbit_net.keyspace.core.keyspace import Keyspace
     from orbit_net.keyspace.core.watches import Watches
     from orbit_net.keyspace.leader_news import LeaderNews
+    from orbit_net.keyspace.leader_route import LeaderRoute
     from orbit_net.keyspace.member_list import MemberList
     from orbit_net.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import WatchRequest, WatchResponse
@@ -32,6 +34,7 @@ class WatchService(Guarded, WatchBase):
         keyspace: Keyspace,
         watches: Watches,
         members: MemberList,
+        route: LeaderRoute,
         news: LeaderNews,
         progress_interval: float,
     ) -> None:
@@ -39,10 +42,13 @@ class WatchService(Guarded, WatchBase):
         self._keyspace = keyspace
         self._watches = watches
         self._members = members
+        self._route = route
         self._news = news
         self._interval = progress_interval
 
     async def watch(self, stream: ServerStream[WatchRequest, WatchResponse]) -> None:
         """Tell news until the client has enough."""
         guards = [self._news.until_lost] if stream.metadata.get("hasleader") == "true" else []
-        await WatchStream(stream, self._keyspace, self._watches, self._members, self._interval).run(*guards)
+        watches = WatchStream(stream, self._keyspace, self._watches, self._members, self._route, self._interval)
+        with outside_stream_limit(stream):
+            await watches.run(self._news.until_stopped, *guards)
