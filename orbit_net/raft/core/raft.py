@@ -78,7 +78,7 @@ class RaftCore:
         self.transferee: str | None = None
         self.promises = Promises(self.config.trusted)
         self.kinship, self.refusals = Kinship(log, random), Refusals()
-        self.bootstrap = Bootstrap(self.config)
+        self._bootstrap = Bootstrap(self.config)
         self.now = 0.0
         """The time in ticks, by which a lease ages. A driver may set it: ticks stand still while the process does."""
         self._durable = hard_state  # what storage has
@@ -192,7 +192,7 @@ class RaftCore:
         """Let one unit of time pass; it is ``now`` after that, or one more than it was."""
         self.now = self.now + 1 if now is None else now
         self._timer.tick(leads=self.role is Role.LEADER)
-        self.bootstrap.tick()
+        self._bootstrap.tick()
         if self.role is Role.LEADER:
             self._tick_leader()
         elif self._timer.expired and self.id in self.log.voters:
@@ -249,7 +249,7 @@ class RaftCore:
         if (self.config.pre_vote or self._blank) and not forced:
             self.role = Role.PRE_CANDIDATE
             self._votes = {}
-            self.bootstrap.expect(self.log.voters - {self.id})
+            self._bootstrap.expect(self.log.voters - {self.id})
             self._request_votes(self.term + 1, self._messages)
             self._count_vote(self.id, granted=True)
         else:
@@ -291,17 +291,17 @@ class RaftCore:
 
     def _may_bootstrap(self) -> bool:
         """Whether a candidate with an empty log may go on with the majority that it has."""
-        if self.bootstrap.with_log:
+        if self._bootstrap.with_log:
             return False
         if self.role is Role.CANDIDATE or not self._blank:
             return True
         # A node of 3c412de does not report its log; it only rejects the candidate.
         rejected = {voter for voter, granted in self._votes.items() if not granted}
-        return not self.bootstrap.waiting and rejected <= self.promises.newcomers
+        return not self._bootstrap.waiting and rejected <= self.promises.newcomers
 
     def _settle_peer(self, peer: str) -> None:
         """Stop waiting for a peer that gives no vote, and count the votes again."""
-        self.bootstrap.settle(peer)
+        self._bootstrap.settle(peer)
         if self.role is Role.PRE_CANDIDATE and self._blank:
             self._count_vote(self.id, granted=True)
 
@@ -403,7 +403,7 @@ class RaftCore:
 
     def _on_vote_request(self, request: VoteRequest) -> None:
         if request.keeps_log and request.sender in self.log.voters:
-            self.bootstrap.record(request.sender, has_log=request.last_log_index > 0)
+            self._bootstrap.record(request.sender, has_log=request.last_log_index > 0)
         # A learner votes too: that it has no vote it knows from its own log, which may be behind. A and B gave C a vote
         # and A crashed before C had the entry: without C, B has one vote of three, and nobody is ever elected. Whose
         # votes count is the candidate's to know, whose log is at least as new.
@@ -426,7 +426,7 @@ class RaftCore:
 
     def _may_found(self, candidate: str) -> bool:
         """Whether the cluster can be as new as a candidate with an empty log believes."""
-        if self.bootstrap.with_log:
+        if self._bootstrap.with_log:
             return False
         # Who was told of no members is to join a cluster that is there, or has lost its part in it.
         return not self.newcomer or self.log.membership.is_voter(self.id) or candidate in self.config.trusted
@@ -447,7 +447,7 @@ class RaftCore:
 
     def _learn(self, response: VoteResponse) -> None:
         self.kinship.confirm(response.claim)
-        self.bootstrap.record(response.sender, has_log=response.has_log)
+        self._bootstrap.record(response.sender, has_log=response.has_log)
         # The others have voted long ago, and C, which stood still, answers now: nobody had to wait for it.
         if self.leader is None:
             self._timer.measure(response.context)
@@ -461,7 +461,7 @@ class RaftCore:
         # A pre-vote that was granted for another term than the next is an old answer.
         current = not (response.pre_vote and response.granted) or response.term == self.term + 1
         if self.role is asked and current:
-            self.bootstrap.settle(response.sender)
+            self._bootstrap.settle(response.sender)
             self.promises.update(response.sender, newcomer=response.newcomer)
             self._count_vote(response.sender, granted=response.granted)
 
