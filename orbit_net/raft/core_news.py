@@ -42,10 +42,10 @@ class CoreNews:
         """Look at the core after a turn."""
         core = driver.core
         with_log = core._bootstrap.with_log  # noqa: SLF001 - the attributes of RaftCore are public
-        if with_log and not self._joining and not core.log.last_index:
+        if with_log and not self._joining and not core.log.last_index and core._timer.forsaken:  # noqa: SLF001
             self._joining = True
             text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
-            _log.info(text, self._node, min(with_log))
+            _log.warning(text, self._node, min(with_log))
         membership, promises = core.log.membership, core.promises
         seen = membership, promises.logless, promises.newcomers, core.role, core.term, core.leader, driver.stopped
         # Most turns are about entries, and there are many.

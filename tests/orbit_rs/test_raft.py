@@ -11,10 +11,9 @@ from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase, RaftConsensusStub
-from orbit_net.raft import AppendEntriesResponse, RaftConsensus, RaftService, Role
+from orbit_net.raft import RaftConsensus, RaftService
 from support.orbit_rs import OrbitRsNode
 from support.raftmembers import CONFIG, running, stand
-from support.raftnet import Net
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -110,13 +109,6 @@ async def test_a_trusted_leader_of_theirs_is_followed_to_no_effect(version):
                 await node.kv.put("k", 1)
             tasks.cancel_scope.cancel()
         assert node.store.values == {}
-
-
-@pytest.mark.parametrize(("keeps_log", "role"), [(False, Role.LEADER), (True, Role.FOLLOWER)])
-async def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log, role):
-    leader = Net(3).elect("a")
-    leader.step(AppendEntriesResponse(leader.term + 1, "c", "a", success=False, keeps_log=keeps_log))
-    assert leader.role is role
 
 
 async def test_proposal_is_dropped_while_a_node_of_theirs_leads(caplog):

@@ -169,11 +169,12 @@ async def test_cluster_id_that_was_never_committed_is_replaced(others, own, secu
 @pytest.mark.anyio
 @pytest.mark.slow
 async def test_empty_nodes_learn_of_the_survivor_over_grpc(caplog):
-    caplog.set_level(logging.INFO, "orbit_net.raft")
     async with running("") as cluster:
         survivor = await cluster.start("a", "abc", storage=stored(FOUNDED, None))
         empty = [(await cluster.start(name, "abc")).consensus for name in "bc"]
-        empty[0]._driver.core._campaign()
+        core = empty[0]._driver.core
+        for _ in range(20 * core.config.election_ticks):
+            core._timer.tick(leads=False)
         await until(lambda: "does not found a cluster, because default:a has one" in caplog.text)
         stand(survivor.consensus)
         with anyio.fail_after(30):

@@ -1159,6 +1159,7 @@ def test_a_broken_invariant_is_an_error_and_not_a_guess():
 def test_the_names_of_figure_2():
     """Who reads the paper, or Orbit's wire, finds its names on the messages."""
     assert VoteRequest(1, "a", "b", 0, 0).candidate_id == "a"
+    assert VoteRequest(1, "a", "b", 0, 0).candidate_id != "b"
     assert AppendEntriesRequest(1, "a", "b", 0, 0).leader_id == "a"
     vote = VoteResponse(1, "b", "a", granted=True)
     assert (vote.voter_id, vote.vote_granted) == ("b", True)

@@ -14,10 +14,12 @@ HERE = Path(__file__).parent
 
 def test_every_branch_of_the_core_is_taken(tmp_path):
     """100 % branch coverage of every module of raft/core by the tests that are about it."""
-    options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]
+    options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist", "-k", "not trio"]
     data = f"--data-file={tmp_path / 'coverage'}"
     coverage = [sys.executable, "-m", "coverage"]
-    tests = [str(HERE / f"test_{name}.py") for name in ("core", "newcomers", "promises", "quorum", "refusals")]
+    tests = [
+        str(HERE / f"test_{name}.py") for name in ("cluster_id", "core", "newcomers", "promises", "quorum", "refusals")
+    ]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     run = subprocess.run(
         [*coverage, "run", "--branch", data, "--source=orbit_net.raft", "-m", "pytest", *options, *tests],

@@ -30,7 +30,7 @@ from orbit_net.raft.convert import (
 )
 from orbit_net.raft.core.progress import Progress, Replication
 from orbit_net.raft.core.promises import Promises
-from support.raftnet import CONFIG, Node
+from support.raftnet import CONFIG, Net, Node
 
 pytestmark = pytest.mark.once
 
@@ -291,3 +291,17 @@ def test_trusted_nodes_are_named_as_nodes():
     for wrong in ("default:x", ["x"], None):
         with pytest.raises(ConfigurationError, match=r"RaftConfig\.trusted"):
             RaftConfig(trusted=wrong)
+
+
+@pytest.mark.parametrize(("keeps_log", "role"), [(False, Role.LEADER), (True, Role.FOLLOWER)])
+def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log, role):
+    leader = Net(3).elect("a")
+    leader.step(AppendEntriesResponse(leader.term + 1, "c", "a", success=False, keeps_log=keeps_log))
+    assert leader.role is role
+
+
+def test_heartbeat_of_a_leader_without_a_log_marks_it():
+    core = Net(3)["a"]
+    core.step(AppendEntriesRequest(5, "b", "a", 0, 0, keeps_log=False))
+    with pytest.raises(ProposalDropped, match="b, which leads, keeps no log"):
+        core.propose(b"1")
