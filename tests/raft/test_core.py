@@ -1164,3 +1164,8 @@ def test_the_names_of_figure_2():
     vote = VoteResponse(1, "b", "a", granted=True)
     assert (vote.voter_id, vote.vote_granted) == ("b", True)
     assert AppendEntriesResponse(1, "b", "a", success=True).follower_id == "b"
+
+
+@pytest.mark.parametrize(("data", "pieces"), [(b"state", [b"state"]), (b"", [])])
+def test_snapshot_data_given_as_bytes_is_one_piece(data, pieces):
+    assert list(Snapshot(data=data).data) == pieces
