@@ -75,8 +75,8 @@ async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
     return homes
 
 
-async def survey(first: Homes, connection: ConnectionOptions) -> dict[NodeId, Homes]:
-    """Return the homes of each node that answers. Raises :class:`Failure` if one runs an earlier release."""
+async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = True) -> dict[NodeId, Homes]:
+    """Return the homes of each node that answers. If ``strict``, raise :class:`Failure` for one that records none."""
     found: dict[NodeId, Homes] = {}
     for node, address in sorted(first.addresses.items()):
         try:
@@ -88,9 +88,9 @@ async def survey(first: Homes, connection: ConnectionOptions) -> dict[NodeId, Ho
             if error.retryable:
                 continue
             raise
-        if homes is None:
+        if homes is None and strict:
             raise Failure(f"{node.key} does not record the homes of transactional state: upgrade all nodes first")
-        if homes.view.node == node:
+        if homes is not None and homes.view.node == node:
             found[node] = homes
     return found
 
@@ -99,7 +99,7 @@ async def vacate(first: Homes, node: NodeId, removal: Removal, connection: Conne
     """Move the shards of ``node`` to another node, or give them up. Raises :class:`Failure` and :class:`RpcError`."""
     if not first.transactional:
         return
-    running = await survey(first, connection)
+    running = await survey(first, connection, strict=bool(first.view.shards_on(node)))
     latest = running.get(node, first)
     shards = latest.view.shards_on(node)
     if node in running and removal.accept_loss and shards:

@@ -91,7 +91,7 @@ class SnapshotIntake:
         try:
             while chunk is not None and wanted():
                 if state.size + len(chunk.data) > self._limit:
-                    text = f"a snapshot is above {self._limit} bytes (RaftConfig.max_snapshot)"
+                    text = f"a snapshot is above {self._limit} bytes (raft.max_snapshot)"
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
                 await to_thread.run_sync(state.write, chunk.data)
                 chunk = await _next(chunks)

@@ -24,6 +24,7 @@ from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
 from orbit_net.proto.orbit.node import AcceptLossRequest, BackupRequest, HandOverRequest, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceStub
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
+from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.transactions import StateKind, TransactionId, TransactionOperation
 from orbit_net.transactions.custody import Custody
@@ -437,3 +438,14 @@ def test_record_of_a_newer_format_is_refused(tmp_path, monkeypatch):
         assert store.load() == Record(fresh=True)
     with closing(RecordStore(tmp_path)) as store, pytest.raises(StorageError, match="newer format"):
         store.load()
+
+
+@slow
+async def test_peer_that_records_no_homes_prevents_only_the_removal_of_a_home(tmp_path, capsys):
+    async with running(tmp_path) as nodes, Server([]) as earlier_release:
+        await earlier_release.listen(nodes.at["c"])
+        await nodes.ready("ab", "abc")
+        await nodes.ready("d", "abcd")
+        assert await nodes.cli("members remove @ d", "d") == 0
+        assert await nodes.cli("members remove @ b", "a") == 1
+        assert "upgrade all nodes first" in capsys.readouterr().err
