@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import io
 import json
-import os
 import random
 import shlex
 import shutil
 import signal
 import sys
 from collections.abc import Iterable
+from contextlib import chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any, Final, Self
@@ -17,7 +18,7 @@ from typing import Any, Final, Self
 import anyio
 from clusters.processes import Processes
 
-from orbit_net.cli import invoke
+from orbit_net.cli import invoke, main
 from orbit_net.cli.connection import ConnectionOptions
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -160,15 +161,16 @@ class Cluster:
     # --- operators and clients -------------------------------------------------------------------
 
     async def run(self, command: str) -> str:
-        """Run ``orbit-net`` with these arguments, and return its output. Cancellation kills it."""
-        environment = os.environ | {"NO_COLOR": "1"}
-        with anyio.fail_after(PATIENCE):
-            done = await anyio.run_process(
-                [*_CLI, *shlex.split(command)], cwd=self.folder, check=False, env=environment
-            )
-        if done.returncode:
-            raise CommandFailed(f"{command}: {done.stdout.decode()}{done.stderr.decode()}")
-        return done.stdout.decode()
+        """Run ``orbit-net`` with these arguments in a thread, one command at a time, and return its output."""
+        with chdir(self.folder), redirect_stdout(out := io.StringIO()), redirect_stderr(errors := io.StringIO()):
+            status = await anyio.to_thread.run_sync(main, shlex.split(command))
+        if status:
+            raise CommandFailed(f"{command}: {out.getvalue()}{errors.getvalue()}")
+        return out.getvalue()
+
+    async def run_process(self, command: str) -> bool:
+        """Run ``orbit-net`` as a process, which cancellation kills; return whether it succeeded."""
+        return not (await anyio.run_process([*_CLI, *shlex.split(command)], cwd=self.folder, check=False)).returncode
 
     def _any_address(self) -> str:
         return self.address(random.choice(self.running or ["a"]))

@@ -12,10 +12,13 @@ from string import ascii_lowercase
 
 import anyio
 
-from .cluster import PATIENCE, Cluster, CommandFailed
+from .cluster import PATIENCE, POLL, Cluster, CommandFailed
 from .ledger import Ledger, accounts_on
 
-_NAMES_NEEDED = 4
+_NAMES_NEEDED = 12
+"""New nodes that one round of all procedures may need."""
+_COMMAND = 0.5
+"""Seconds that a command takes under load, roughly."""
 
 
 class Operator:
@@ -44,7 +47,7 @@ class Operator:
         while anyio.current_time() < deadline:
             if not procedures:
                 procedures = [self.crash, self.back_up, self.lose_disk]
-                if len(self._unused) >= 3 * _NAMES_NEEDED:
+                if len(self._unused) >= _NAMES_NEEDED:
                     procedures += [self.resize, self.replace, self.restore, *[self.lose_majority] * self._raft]
                 self._random.shuffle(procedures)
             procedure = procedures.pop()
@@ -72,31 +75,31 @@ class Operator:
                     return ""
                 if anyio.current_time() > deadline:
                     raise
+            await anyio.sleep(5 * POLL)
 
     async def _disturbed(self, command: str, *, done: str | None = None) -> None:
         """Run a command, perhaps kill it or a node in the middle, and run it again if it failed."""
         cluster, succeeded = self._cluster, False
-        victim = self._random.choice([*cluster.running, "the command", "nobody"])
-        # A command starts to work after it has imported its modules, which is most of the time of a quick one.
-        started = anyio.current_time()
-        await cluster.run("members --help")
-        delay = (anyio.current_time() - started) * self._random.uniform(0.9, 1.5)
+        victim, moment = self._random.choice([*cluster.running, "the command"]), self._random.random()
 
-        async def first_run() -> None:
-            nonlocal succeeded
-            with anyio.move_on_after(delay if victim == "the command" else None):
+        async def crash() -> None:
+            await anyio.sleep(moment * _COMMAND)
+            cluster.kill([victim])
+            cluster.start([victim])
+
+        if victim == "the command":
+            started = anyio.current_time()
+            await cluster.run_process("members --help")  # how long it takes until a command starts to work
+            with anyio.move_on_after(anyio.current_time() - started + moment * _COMMAND):
+                succeeded = await cluster.run_process(command)
+        else:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(crash)
                 try:
                     await cluster.run(command)
                     succeeded = True
                 except CommandFailed as error:
-                    print(f"  {' '.join(str(error).split())}", flush=True)
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(first_run)
-            if victim in cluster.running:
-                await anyio.sleep(delay)
-                cluster.kill([victim])
-                cluster.start([victim])
+                    print(f"  killed {victim}: {' '.join(str(error).split())}", flush=True)
         if not succeeded:
             await self._insist(command, done=done)
 
@@ -198,9 +201,8 @@ class Operator:
         self._ledger.roll_back(self._saved_at)
         self._members = self._new_names(self._random.choice((3, 4)))
         cluster.configure(self._members, self._members)
-        async with anyio.create_task_group() as tasks:
-            for name in self._members:
-                tasks.start_soon(cluster.run, f"snapshot restore cluster.backup --config {name}.toml")
+        for name in self._members:
+            await cluster.run(f"snapshot restore cluster.backup --config {name}.toml")
         cluster.start(self._members)
 
     @property

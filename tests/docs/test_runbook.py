@@ -1,20 +1,16 @@
 """Each procedure of docs/runbook.md, run by the commands on the page against real processes under load."""
 
-import io
 import json
 import re
-import shlex
-from contextlib import asynccontextmanager, chdir, redirect_stderr, redirect_stdout
+from contextlib import asynccontextmanager
 from pathlib import Path
 
-import anyio
 import pytest
 from administration.app import book
 from administration.cluster import Cluster, CommandFailed
 from administration.ledger import Ledger, accounts_on
 from administration.random_run import resolve_in_doubt
 
-from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest
@@ -36,17 +32,6 @@ SECTIONS = {
 def anyio_backend():
     """The nodes run on both event loops; the test itself needs only one."""
     return "asyncio"
-
-
-class QuickCluster(Cluster):
-    """Runs the commands in a thread, which saves starting an interpreter for each."""
-
-    async def run(self, command):
-        with chdir(self.folder), redirect_stdout(output := io.StringIO()), redirect_stderr(output):
-            status = await anyio.to_thread.run_sync(main, shlex.split(command))
-        if status:
-            raise CommandFailed(f"{command}: {output.getvalue()}")
-        return output.getvalue()
 
 
 class Operator:
@@ -98,7 +83,7 @@ class Operator:
 
 @asynccontextmanager
 async def operating(folder):
-    with QuickCluster(folder) as cluster:
+    with Cluster(folder) as cluster:
         cluster.configure("abc", "abc")
         cluster.start("abc")
         await cluster.wait_healthy("abc")
