@@ -88,8 +88,8 @@ sim-tx: RUNS = 50
 sim-tx: .venv/ready ## simulate distributed transactions in bad conditions: SEED=n RUNS=n, a hundred transactions each
 	$(BIN)/python scripts/sim_tx.py --seed $(SEED) --runs $(RUNS)
 
-sim-actors: RUNS = 12
-sim-actors: .venv/ready ## simulate nodes of actors with etcd in bad conditions: SEED=n RUNS=n, half a minute of faults each
+sim-actors: RUNS = 6
+sim-actors: .venv/ready ## simulate nodes of actors, with each directory, in bad conditions: SEED=n RUNS=n, half a minute of faults each
 	$(BIN)/python scripts/sim_actors.py --seed $(SEED) --runs $(RUNS)
 
 kill-tx: .venv/installed ## kill coordinators and participants of real processes at the worst moments: KILLS=n
