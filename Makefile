@@ -33,7 +33,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -94,6 +94,10 @@ sim-actors: .venv/ready ## simulate nodes of actors, with each directory, in bad
 
 kill-tx: .venv/installed ## kill coordinators and participants of real processes at the worst moments: KILLS=n
 	$(BIN)/python scripts/tx_kill.py $(KILLS)
+
+administer: SECONDS = 300
+administer: .venv/installed ## mix the runbook's procedures with kills, on real processes under load: SEED=n SECONDS=n
+	$(BIN)/python scripts/administer.py --seed $(SEED) --seconds $(SECONDS)
 
 chaos: .venv/installed ## cut, pause, kill and damage clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
