@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["DEPTH", "read_json", "write_json"]
+__all__ = ["DEPTH", "TOO_DEEP", "read_json", "write_json"]
 
 DEPTH: Final = 127
 """Arrays and objects within each other at most: as many as Orbit-RS reads, whose serde_json has the same limit."""
 
-_TOO_DEEP: Final = f"arrays and objects are more than {DEPTH} deep in each other"
+TOO_DEEP: Final = f"arrays and objects are more than {DEPTH} deep in each other"
 _SPACE: Final = " \t\n\r"
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
@@ -32,7 +32,7 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
     try:
         value = _scanned(text, _LENIENT if allow_nan else _DECODER)
     except RecursionError:
-        raise ValueError(_TOO_DEEP) from None
+        raise ValueError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
     return value
@@ -52,7 +52,7 @@ def write_json(value: Any) -> str:
     try:
         text = "".join(_encode(value, 0))
     except RecursionError:  # so ends what contains itself, too
-        raise ValueError(_TOO_DEEP) from None
+        raise ValueError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
     return text
@@ -100,7 +100,7 @@ def _check_depth(text: str, value: Any) -> None:
         if not level:
             return
     if any(isinstance(inner, (dict, list, tuple)) for inner in level):
-        raise ValueError(_TOO_DEEP)
+        raise ValueError(TOO_DEEP)
 
 
 def _inside(value: Any) -> Iterable[Any]:

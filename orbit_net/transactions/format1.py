@@ -6,12 +6,12 @@ time as before, and their coordinator still presumes that one without a decision
 
 from __future__ import annotations
 
-import json
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net.disk.folders import TRANSACTION_LOG, decoding
 from orbit_net.errors import StorageDamaged, StorageError
+from orbit_net.json_text import read_json
 from orbit_net.model import AddressableReference, NodeId, key_from_text
 from orbit_net.transactions.core.records import Decided, Failed, Kept, Known, Pruned, Voted
 from orbit_net.transactions.encoding import actor_from_json
@@ -43,7 +43,7 @@ def _decision(id_: str, coordinator: str, created_at: int, participants: str, fa
     identity = _identity(id_, coordinator, created_at)
     if failure is not None:
         return Failed(identity, failure)
-    return Decided(identity, tuple(actor_from_json(*fields) for fields in json.loads(participants)))
+    return Decided(identity, tuple(actor_from_json(*fields) for fields in read_json(participants)))
 
 
 DECISION_TABLES: Final[Tables] = {"decisions": _decision}

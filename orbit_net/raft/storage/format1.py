@@ -6,7 +6,6 @@ record is a mark, a length, a CRC-32 and the content. There is no manifest.
 
 from __future__ import annotations
 
-import json
 import re
 import struct
 import zlib
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net.disk.directory import NUMBERED, LogDirectory
 from orbit_net.disk.folders import RAFT, decoding, names_in
 from orbit_net.errors import DecodeError, StorageDamaged, StorageError
-from orbit_net.json_text import read_json
+from orbit_net.json_text import TOO_DEEP, read_json
 from orbit_net.raft.core.membership import Membership
 from orbit_net.raft.core.messages import Entry, HardState, Snapshot
 from orbit_net.raft.storage.encoding import decode_entries, decode_membership
@@ -143,10 +142,8 @@ def _check_command(entry: Entry, folder: Path) -> None:
     try:
         read_json(entry.command, allow_nan=True)
     except ValueError as error:
-        try:
-            json.loads(entry.command)
-        except (ValueError, RecursionError):
-            return  # it never had an effect
+        if str(error) != TOO_DEEP:
+            return  # it is not JSON, so it never had an effect
         raise StorageError(
             f"cannot migrate {folder} from format 1: the command of entry {entry.index} cannot be read "
             f"({error}). Nothing was changed. With the old release, replace the value and run until the next snapshot"
