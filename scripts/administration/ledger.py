@@ -48,6 +48,8 @@ class Ledger:
         self._operations: list[_Operation] = []
         self._keys: dict[bytes, int] = {}
         self._revision = 0
+        # A response that was on its way when the nodes were killed arrives later, for work that is lost with them.
+        self._rollbacks = self._key_losses = 0
         self._stopping = False
 
     @property
@@ -76,17 +78,20 @@ class Ledger:
     async def _enter(self) -> None:
         operation = _Operation(self._random.sample(ACCOUNTS, 2))
         self._operations.append(operation)
+        rollbacks = self._rollbacks
         if await self._client.invoke("enter", operation.accounts, len(self._operations) - 1):
             operation.outcome = "aborted"
-        else:
+        elif rollbacks == self._rollbacks:
             self.clock += 1
             operation.outcome, operation.acknowledged_at = "acknowledged", self.clock
 
     async def _put(self) -> None:
         key = _KEYS + self._random.randbytes(8).hex().encode()
+        losses = self._key_losses
         await self._client.put(key)
-        self.clock += 1
-        self._keys[key] = self.clock
+        if losses == self._key_losses:
+            self.clock += 1
+            self._keys[key] = self.clock
 
     async def wait_for_progress(self, operations: int = 10) -> None:
         """Wait until more transactions are acknowledged."""
@@ -99,12 +104,14 @@ class Ledger:
 
     def roll_back(self, clock: int) -> None:
         """Accept the loss of whole operations and keys that were acknowledged after ``clock``."""
+        self._rollbacks += 1
         for operation in self._operations:
             if operation.acknowledged_at > clock:
                 operation.outcome = "unknown"
         self.forget_keys(clock)
 
     def forget_keys(self, clock: int) -> None:
+        self._key_losses += 1
         self._keys = {key: at for key, at in self._keys.items() if at <= clock}
 
     def forgive(self, accounts: Collection[str | int], clock: int) -> None:

@@ -140,7 +140,7 @@ class Operator:
         cluster.start([name])
         await cluster.wait([name], lambda report: True)
         if self._raft:
-            await self._disturbed(f"members add {at} http://{cluster.address(name)}")
+            await self._disturbed(f"members add {at} http://{cluster.address(name)}", done="has a vote already")
         await self._set_members([*self._members, name])
         await cluster.wait_healthy(self._members)
         return name
@@ -197,7 +197,6 @@ class Operator:
         await cluster.wait(self._members)
         await self._ledger.verify()
         cluster.kill(self._members)
-        await anyio.sleep(0.5)  # for answers that are on their way
         self._ledger.roll_back(self._saved_at)
         self._members = self._new_names(self._random.choice((3, 4)))
         cluster.configure(self._members, self._members)
