@@ -105,7 +105,8 @@ class Host:
     @staticmethod
     def _dispose(loop):
         """Throw the tasks away, in the same order each time. What they do and say on their way out reaches nobody."""
-        level, logging.root.manager.disable = logging.root.manager.disable, logging.CRITICAL
+        level = logging.root.manager.disable
+        logging.disable()  # unlike an assignment, this clears the levels that loggers have cached
         for generator in list(loop._asyncgens):  # what closes the task that waits for one does not close what it awaits
             with suppress(BaseException):
                 generator.ag_await.close()
@@ -118,7 +119,7 @@ class Host:
                     with suppress(BaseException):
                         task.get_coro().close()
                         break
-        logging.root.manager.disable = level
+        logging.disable(level)
         loop.close()
 
     # --- time ------------------------------------------------------------------------------------

@@ -60,7 +60,9 @@ BUGS = {
         Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=4
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
-    "an actor is given away that somebody has": Bug(ownership, "place", "compare=[free, there]", "compare=[there]"),
+    "an actor is given away that somebody has": Bug(
+        ownership, "place", "compare=[free, there]", "compare=[there]", seed=2
+    ),
     # --- deactivation
     "the place is given up before the last write": Bug(
         Activation,
