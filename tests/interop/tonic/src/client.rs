@@ -131,7 +131,7 @@ async fn read_answers(mut answers: Streaming<MessageProto>, mut open: HashSet<i6
 
 async fn info(channel: Channel, options: &mut Options) -> Done {
     options.done()?;
-    let answer = ConnectionServiceClient::new(channel).get_connection_info(ConnectionInfoRequestProto {}).await?;
+    let answer = ConnectionServiceClient::new(channel).get_connection_info(ConnectionInfoRequestProto::default()).await?;
     say("info", json!({"node": node(answer.into_inner().node_id.as_ref())}));
     Ok(())
 }
