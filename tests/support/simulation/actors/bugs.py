@@ -104,6 +104,8 @@ BUGS = {
         invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in"
     ),
     "the deadline does not travel": Bug(Introduction, "wire", "min(left, _LONGEST)", "_LONGEST"),
-    "a method begins though its caller is late": Bug(Mailbox, "_is_due", "if now < turn.reply_to.until:", "if True:"),
+    "a method begins though its caller is late": Bug(
+        Mailbox, "_is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
+    ),
     "a withdrawn invocation is carried out": Bug(Session, "_withdraw", "received.withdraw()", "False"),
 }
