@@ -11,6 +11,7 @@ import anyio.lowlevel
 
 from orbit_net.containment import is_cancelled, is_silent, let_through
 from orbit_net.errors import RpcError
+from orbit_net.event_loop import home
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -56,6 +57,7 @@ class RequestSender:
     def __init__(self, call: SendingCall, messages: Iterable[Any] | AsyncIterable[Any]) -> None:
         self._call = call
         self._messages = messages
+        self._home = home()
         self._scope = anyio.CancelScope()
         self._done = anyio.Event()
         self._stopped = False
@@ -160,10 +162,14 @@ class RequestSender:
         """
         if not self._stopped:
             self._stopped = True
-            if self._asking:
-                self._scope.cancel()
-            elif not self._done.is_set():
-                self._scope.deadline = anyio.current_time() + _GRACE
+            # The garbage collector may close a call in another thread, or after its event loop has ended.
+            self._home.call(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._asking:
+            self._scope.cancel()
+        elif not self._done.is_set():
+            self._scope.deadline = anyio.current_time() + _GRACE
 
     async def finish(self) -> None:
         """Wait until the iterator of a call that was closed is closed too, but no longer than a moment.

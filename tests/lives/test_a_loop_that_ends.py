@@ -11,6 +11,7 @@ import anyio
 import pytest
 
 from orbit_net.client import Channel
+from orbit_net.client.request_sender import RequestSender
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, StringKey
 from orbit_net.server import Server
@@ -221,3 +222,14 @@ def test_nothing_is_closed(loop):
         "a server was not closed before the event loop ended",
     ]
     assert "Traceback" not in done.stderr
+
+
+def test_request_sender_can_be_stopped_after_its_loop_has_ended(anyio_backend):
+    """The garbage collector does that when it finds an abandoned bidirectional call."""
+
+    async def make():
+        return RequestSender(None, [])
+
+    sender = anyio.run(make, backend=anyio_backend)
+    sender.stop()
+    assert sender._stopped
