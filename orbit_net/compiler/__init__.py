@@ -5,8 +5,8 @@ Needs the extra ``compiler``. What it generates needs only orbit_net itself.
 - ``protoc-gen-orbit_net`` (:mod:`orbit_net.compiler.plugin`) is the plugin, for those who run protoc themselves;
 - ``orbit-net gen``, or :func:`compile_protos`, runs protoc and both generators in one go.
 
-The modules, in the order in which a request passes through them: ``inputs`` (which files are meant), ``protoc`` and
-``complaints`` (what it says of them), ``common_protos`` (those of Google that others import), ``parameters`` (what
+The modules, in the order in which a request passes through them: ``inputs`` (which files are meant), ``frontend``
+(the compiler of ``.proto`` files), ``common_protos`` (those of Google that others import), ``parameters`` (what
 follows ``--orbit_net_opt``), ``declarations`` and ``symbols`` (which Python class a proto type became),
 ``reserved_names`` (what generated classes have already), ``comments`` (proto comments to docstrings), ``dependencies``
 (what files import), ``model`` (what a module of stubs says), ``names`` (who is called what inside it), ``stub``,

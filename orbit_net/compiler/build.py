@@ -14,12 +14,12 @@ from .declarations import declarations
 from .dependencies import with_classes
 from .errors import CompileError
 from .features import pool_of, resolve_features
+from .frontend import read_protos
 from .inputs import find_inputs
 from .members import rename_fields
 from .messages import generate_messages, messages_path
 from .parameters import Parameters
 from .placement import on_path, refuse_without_package
-from .protoc import read_protos
 from .raw import read_file
 from .services import generate_services
 

@@ -1,29 +1,40 @@
-"""The protos that Google's APIs share, and that others import: ``google/api``, ``google/rpc``, ``google/type``…"""
+"""Finds the protos that installed packages bring: ``google/api``, ``google/rpc``, ``google/type`` and more."""
 
 from __future__ import annotations
 
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 
-__all__ = ["common_protos", "is_common"]
+__all__ = ["find_common", "missing_hint"]
 
 _PACKAGE = "googleapis-common-protos"
 _FOLDERS = ("google/api/", "google/cloud/", "google/logging/", "google/longrunning/", "google/rpc/", "google/type/")
-_RENAMED = {"google/longrunning/operations.proto": "longrunning/operations_proto.proto"}
-"""What the package calls otherwise than those who import it."""
+_RENAMED = {"google/longrunning/operations.proto": "google/longrunning/operations_proto.proto"}
+"""Files that the package has under another name than the one they are imported by."""
 
 
-def common_protos() -> dict[str, Path]:
-    """Return where imports that begin with a name are found; nothing if the package is not installed."""
+def find_common(name: str) -> Path | None:
+    """Return the file of an import from ``google/``, if an installed package has it."""
+    if name.startswith("google/protobuf/"):
+        # The features of other languages, such as cpp_features.proto: the package protobuf has no descriptors of them.
+        return _installed("grpcio-tools", f"grpc_tools/_proto/{name}")
+    if name.startswith("google/"):
+        return _installed(_PACKAGE, name) or _installed(_PACKAGE, _RENAMED.get(name, name))
+    return None
+
+
+def missing_hint(name: str) -> str:
+    """Return where to get an import that was not found, or an empty text."""
+    if name.startswith("google/protobuf/") and name.endswith("_features.proto"):
+        return "it comes with protoc: add -I with protoc's include folder"
+    return (
+        f"install {_PACKAGE}" if name.startswith(_FOLDERS) and not _installed(_PACKAGE, "google/api/http.proto") else ""
+    )
+
+
+def _installed(package: str, name: str) -> Path | None:
     try:
-        folder = Path(str(distribution(_PACKAGE).locate_file("google")))
+        path = Path(str(distribution(package).locate_file(name)))
     except PackageNotFoundError:
-        return {}
-    renamed = {name: folder / path for name, path in _RENAMED.items() if (folder / path).is_file()}
-    # Only these: others put protos beside their packages as well, and nobody asked for theirs.
-    return {"google": folder, **renamed}
-
-
-def is_common(name: str) -> bool:
-    """Whether an import is one that the package could have."""
-    return name.startswith(_FOLDERS)
+        return None
+    return path if path.is_file() else None

@@ -75,14 +75,14 @@ def test_a_clash_with_what_is_imported(complain: Complain) -> None:
     ]
 
 
-def test_those_of_protoc(complain: Complain) -> None:
-    """protoc's complaints are told once each, in the order of the file, and without its advice and its log."""
+def test_errors_in_the_order_of_the_file(complain: Complain) -> None:
+    """Each is reported once."""
     text = "message M {\n  Q q = 1;\n  map<string, R> r = 2;\n  int32 x = 1;\n  enum E { r = 0; }\n}"
     assert complain(a=text) == [
-        'a.proto:3:3: "Q" is not defined.',
-        'a.proto:4:15: "R" is not defined.',
-        'a.proto:5:13: Field number 1 has already been used in "M" by field "q". Next available field number is 3.',
-        'a.proto:6:12: "r" is already defined in "M".',
+        "a.proto:3:3: Q is not defined",
+        "a.proto:4:15: R is not defined",
+        "a.proto:5:13: the number 1 is already that of the field q",
+        "a.proto:6:12: M.r is already defined: the values of an enum are in the scope around it",
     ]
 
 
@@ -116,11 +116,13 @@ def test_an_import_from_another_root(complain: Complain) -> None:
 def test_a_mistake_in_an_import(complain: Complain) -> None:
     """It is told where it is, and not where it is imported, nor of what is imported from there."""
     protos = {"a": 'import "b.proto"; message M { B b = 1; }', "b": 'import "c.proto"; message B { C c = 1; }'}
-    assert complain(**protos, c="message C { int32 = 1; }") == ["c.proto:2:19: Expected field name."]
+    assert complain(**protos, c="message C { int32 = 1; }") == [
+        'c.proto:2:19: expected the name of the field, found "="'
+    ]
 
 
 @pytest.mark.slow
 def test_a_circle_of_imports(complain: Complain) -> None:
     """It is told once."""
     [line] = complain(a='import "b.proto";', b='import "a.proto";')
-    assert line.startswith("a.proto:2:1: File recursively imports itself: a.proto -> b.proto -> a.proto")
+    assert line.startswith("b.proto:2:1: the imports form a cycle: a.proto -> b.proto -> a.proto")

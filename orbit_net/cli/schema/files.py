@@ -58,7 +58,7 @@ def read_protosets(paths: Iterable[Path]) -> Iterable[bytes]:
 
 def read_protos(paths: Sequence[str], folders: Sequence[Path]) -> Sequence[bytes]:
     """Return what ``.proto`` files declare, and what they import; raises CompileError with the place of a mistake."""
+    from orbit_net.compiler.frontend import read_protos  # noqa: PLC0415
     from orbit_net.compiler.inputs import find_inputs  # noqa: PLC0415 - the compiler takes long to load
-    from orbit_net.compiler.protoc import read_protos  # noqa: PLC0415
 
     return read_protos(find_inputs(paths, folders))

@@ -1,0 +1,9 @@
+"""A ``.proto`` compiler in pure Python: from source files to the ``FileDescriptorProto`` that protoc writes.
+
+``loader`` takes each file through the passes: ``tokens``, ``parser`` (which builds the ``tree``), ``symbols`` (name
+resolution), ``options``, ``checks`` and ``edition_checks``, and ``writer``.
+"""
+
+from .loader import read_protos
+
+__all__ = ["read_protos"]

@@ -1,0 +1,106 @@
+"""The additional rules of files with an edition: features, naming style and visibility."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from .features import feature, is_closed, is_packable, own_feature
+from .tree import Edition, Enum, EnumValue, Field, File, Label, Message, Method, Oneof, Service, Type
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from .tree import Node
+
+__all__ = ["check_edition_rules", "check_visibility"]
+
+_TITLE: Final = "TitleCase", re.compile(r"[A-Z][A-Za-z0-9]*")
+_LOWER: Final = "lower_snake_case", re.compile(r"[a-z](?:[a-z0-9.]|_(?=[a-z]))*")
+_UPPER: Final = "UPPER_SNAKE_CASE", re.compile(r"[A-Z](?:[A-Z0-9]|_(?=[A-Z]))*")
+_STYLES: Final[dict[type, tuple[str, re.Pattern[str]]]] = {
+    **dict.fromkeys((Message, Enum, Service, Method), _TITLE),
+    **dict.fromkeys((File, Field, Oneof), _LOWER),
+    EnumValue: _UPPER,
+}
+
+
+def check_edition_rules(node: Node) -> None:
+    """Record the errors of one declaration."""
+    for problem in _problems(node):
+        node.error(problem)
+
+
+def check_visibility(file: File) -> None:
+    """Record where a file uses a type that is local to another one."""
+    for node in file.walk():
+        used = (node.target, node.extended) if isinstance(node, Field) else getattr(node, "targets", ())
+        for target in used:
+            if target is not None and target.file is not file and not _is_exported(target):
+                node.error(f"{target.full_name} is local to {target.file.name}; mark it export there")
+
+
+def _is_exported(target: Message | Enum) -> bool:
+    default = feature(target, "default_symbol_visibility")
+    by_default = default == "EXPORT_ALL" or (default == "EXPORT_TOP_LEVEL" and isinstance(target.parent, File))
+    return target.visibility == "export" if target.visibility else by_default
+
+
+def _problems(node: Node) -> Iterator[str]:
+    for field, [value, *_] in (node.options.last("features") or {}).items():
+        if field.extendee is None and value == 0:
+            yield f"the feature {field.name} must have a known value"
+    name = node.full_name if isinstance(node, File) else node.name
+    if name and node.span is not None and feature(node, "enforce_naming_style") != "STYLE_LEGACY":
+        style, pattern = _STYLES[type(node)]
+        if not pattern.fullmatch(name):
+            yield f"the name {name} must be in {style}, or set features.enforce_naming_style = STYLE_LEGACY"
+    if isinstance(node, File):
+        if own_feature(node, "field_presence") == "LEGACY_REQUIRED":
+            yield "LEGACY_REQUIRED cannot be the default of a file"
+        if node.options.last("java_string_check_utf8") is not None:
+            yield "the option java_string_check_utf8 is not allowed in editions"
+    elif isinstance(node, Field) and node.type is not None:
+        yield from _field_problems(node)
+    elif isinstance(node, Message | Enum) and node.visibility == "export" and isinstance(node.parent, Message):
+        strict = feature(node, "default_symbol_visibility") == "STRICT"
+        if strict and not _is_namespace(node.parent, node):
+            yield "with STRICT visibility a nested type cannot be exported"
+
+
+def _is_namespace(message: Message, nested: Node) -> bool:
+    """Return whether a message only serves as the scope of an enum: it is top-level, local and can have no field."""
+    closed = any(one.first == 1 and one.to_max for one in message.reserved)
+    return isinstance(nested, Enum) and isinstance(message.parent, File) and message.visibility != "export" and closed
+
+
+def _field_problems(field: Field) -> Iterator[str]:
+    if field.options.last("packed") is not None:
+        yield "the option packed is not allowed in editions; use features.repeated_field_encoding"
+    if field.options.last("ctype") is not None and field.file.edition >= Edition.E2024:
+        yield "the option ctype is not allowed since edition 2024; use features.(pb.cpp).string_type"
+    presence, repeated = feature(field, "field_presence"), field.label is Label.REPEATED
+    is_message = isinstance(field.target, Message)
+    if presence == "IMPLICIT" and not (repeated or is_message or field.oneof or field.extendee):
+        if field.default is not None:
+            yield "a field with implicit presence cannot have a default value"
+        if is_closed(field.target):
+            yield "a field with implicit presence cannot be of a closed enum"
+    if presence == "LEGACY_REQUIRED" and field.extendee:
+        yield "an extension cannot be required"
+    if not field.options or getattr(field.parent, "is_map_entry", False):
+        return
+    if own_feature(field, "field_presence") and (field.oneof or repeated or field.extendee):
+        yield "repeated fields, extensions and the fields of a oneof cannot set field_presence"
+    if own_feature(field, "field_presence") == "IMPLICIT" and is_message:
+        yield "a message field cannot have implicit presence"
+    encoding = own_feature(field, "repeated_field_encoding")
+    if encoding and not repeated:
+        yield "only repeated fields can set repeated_field_encoding"
+    elif encoding == "PACKED" and not is_packable(field):
+        yield "only repeated numbers, booleans and enums can be packed"
+    parts = field.target.fields if isinstance(field.target, Message) and field.is_map else [field]
+    if own_feature(field, "utf8_validation") and all(part.type is not Type.STRING for part in parts):
+        yield "only strings can set utf8_validation"
+    if own_feature(field, "message_encoding") and (field.is_map or not is_message):
+        yield "only message fields can set message_encoding"

@@ -1,0 +1,142 @@
+"""Finds and reads files and their imports, and takes each through the passes of the compiler."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from orbit_net.compiler.common_protos import find_common, missing_hint
+from orbit_net.compiler.errors import CompileError, Mistake
+
+from .checks import check
+from .edition_checks import check_visibility
+from .options import interpret_options
+from .parser import parse
+from .symbols import Scope, Symbols
+from .tokens import Tokens
+from .tree import File
+from .well_known import well_known_file
+from .writer import serialize
+
+if TYPE_CHECKING:
+    from orbit_net.compiler.inputs import Inputs
+
+    from .tree import Import
+
+__all__ = ["read_protos"]
+
+_MAX_SIZE: Final = 32 * 1_048_576
+"""Bytes of one file."""
+_MAX_ERRORS: Final = 100
+"""Errors that are shown of one file: what has more is probably not a ``.proto`` file."""
+_NOT_CANONICAL: Final = re.compile(r"\\|\0|(^|/)\.{0,2}(/|$)|^[A-Za-z]:")
+
+
+def read_protos(inputs: Inputs) -> list[bytes]:
+    """Return the serialized descriptors, with comments, of files and of all they import, each after its imports.
+
+    Raises :class:`CompileError` with all errors of all files.
+    """
+    loader = _Loader(inputs)
+    for name in inputs.names:
+        loader.load(name)
+    mistakes = [inputs.shown(mistake) for file in loader.done.values() for mistake in _mistakes(file)]
+    if mistakes:
+        raise CompileError(*mistakes)
+    return list(map(serialize, loader.done.values()))
+
+
+class _Loader:
+    def __init__(self, inputs: Inputs) -> None:
+        self._inputs = inputs
+        self._symbols = Symbols()
+        self.done: dict[str, File] = {}
+
+    def load(self, name: str) -> None:
+        """Compile a file after its imports. The stack is explicit, so a chain of imports may have any length."""
+        first = None if name in self.done else self._read(name)
+        stack = {name: (first, iter(first.imports))} if first else {}
+        while stack:
+            file, imports = next(reversed(stack.values()))
+            statement = next(imports, None)
+            if statement is None:
+                self._compile(file)
+                self.done[stack.popitem()[0]] = file
+            elif statement.name in stack:
+                cycle = [*stack, statement.name][[*stack].index(statement.name) :]
+                file.error(f"the imports form a cycle: {' -> '.join(cycle)}", statement.at)
+            elif statement.name not in self.done:
+                found = self._import(file, statement)
+                if found is not None:
+                    stack[found.name] = found, iter(found.imports)
+
+    def _import(self, importer: File, statement: Import) -> File | None:
+        name = statement.name
+        if _NOT_CANONICAL.search(name):
+            importer.error(f'the import "{name}" must be a relative path with "/", without "." or ".."', statement.at)
+            return None
+        found = self._read(name)
+        if found is None:
+            root = self._inputs.root_for(name, self._inputs.path_of(importer.name) or Path())
+            roots, hint = (
+                ", ".join(map(str, self._inputs.roots)),
+                missing_hint(name) if root is None else f"add -I {root}",
+            )
+            text = f'the import "{name}" is below no proto path ({roots})'
+            importer.error(f"{text}; {hint}" if hint else text, statement.at)
+        return found
+
+    def _read(self, name: str) -> File | None:
+        try:
+            path = self._inputs.path_of(name)
+            if path is None and (built_in := well_known_file(name)):
+                return built_in
+            path = path or find_common(name)
+            file = None if path is None else parse(name, _text(path))
+        except (OSError, UnicodeError) as error:
+            reason = error.strerror if isinstance(error, OSError) and error.strerror else error
+            file = File(name=name, tokens=Tokens(""), errors=[(-1, f"cannot be read: {reason}")])
+        if file is not None:
+            file.incomplete = bool(file.errors)
+        return file
+
+    def _compile(self, file: File) -> None:
+        if file.incomplete:
+            return
+        file.imported = {one.name: self.done[one.name] for one in file.imports if one.name in self.done}
+        file.incomplete = bool(file.errors) or any(one.incomplete for one in file.imported.values())
+        self._symbols.declare(file)
+        Scope(self._symbols, file).link()
+        if file.serialized is None:
+            interpret_options(file, Scope(self._symbols, file, for_options=True))
+            check(file, self._symbols)
+            check_visibility(file)
+
+
+def _text(path: Path) -> str:
+    """Return the text of a file in UTF-8 or UTF-16. Bytes that are not UTF-8 are kept, as surrogates."""
+    with path.open("rb") as file:
+        data = file.read(_MAX_SIZE + 1)
+    if len(data) > _MAX_SIZE:
+        raise OSError(f"it is larger than {_MAX_SIZE // 1_048_576} MiB")
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        text = data.decode("utf-32" if data.startswith(codecs.BOM_UTF32_LE) else "utf-16")
+    elif b"\0" in data[:2]:
+        text = data.decode("utf-16-le" if data[0] else "utf-16-be")
+    else:
+        text = data.decode("utf-8-sig", "surrogateescape")
+    # A lone CR ends lines only in a file that has no LF; elsewhere it is white space, as for protoc.
+    return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")
+
+
+def _mistakes(file: File) -> list[Mistake]:
+    errors = sorted(dict.fromkeys(file.errors), key=lambda error: error[0])
+    found = []
+    for at, text in errors[:_MAX_ERRORS]:
+        line, column = (-1, -1) if at < 0 else file.tokens.position(at)
+        found.append(Mistake(text, file.name, line + 1, column + 1))
+    if len(errors) > _MAX_ERRORS:
+        found.append(Mistake(f"and {len(errors) - _MAX_ERRORS} more errors", file.name))
+    return found
