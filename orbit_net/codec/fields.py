@@ -11,7 +11,18 @@ from betterproto2 import FieldMetadata, Message, ProtoClassMetadata
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-__all__ = ["CLOSED", "FIXED", "UNPACKED", "VARINT", "Field", "Kind", "fields_of", "is_compilable"]
+__all__ = [
+    "CLOSED",
+    "FIXED",
+    "OPTIONS",
+    "UNPACKED",
+    "VARINT",
+    "Field",
+    "FieldOptions",
+    "Kind",
+    "fields_of",
+    "is_compilable",
+]
 
 VARINT: Final = frozenset({"int32", "int64", "uint32", "uint64", "sint32", "sint64", "bool", "enum"})
 """Scalars that travel as varints (wire type 0)."""
@@ -32,7 +43,23 @@ UNPACKED: Final = "_orbit_net_unpacked"
 CLOSED: Final = "_orbit_net_closed"
 """The attribute of an enum class that is closed: a number without a name is no value of it."""
 
+OPTIONS: Final = "orbit_net"
+"""The key of :class:`FieldOptions` in the metadata of a dataclass field."""
+
 _NATIVE: Final[dict[type, str]] = {datetime: "timestamp", timedelta: "duration"}
+
+
+@dataclass(frozen=True, slots=True)
+class FieldOptions:
+    """The properties of a field that betterproto2's metadata lacks; see :func:`orbit_net.message.field`."""
+
+    name: str | None = None
+    json_name: str | None = None
+    required: bool = False
+    delimited: bool = False
+    packed: bool = True
+    verify_utf8: bool = True
+    default: Any = None
 
 
 @dataclass(frozen=True, slots=True)
