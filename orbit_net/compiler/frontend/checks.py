@@ -8,7 +8,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from .edition_checks import check_edition_rules
+from .edition_checks import check_edition_rules, lifetime_problem
 from .features import feature, is_closed, is_packable
 from .tree import (
     INT32_MAX,
@@ -35,6 +35,8 @@ __all__ = ["check"]
 _INTERNAL_NUMBERS: Final = range(19_000, 20_000)
 _NO_MAP_KEYS: Final = (Type.FLOAT, Type.DOUBLE, Type.BYTES, Type.MESSAGE, Type.ENUM)
 _64_BITS: Final = (Type.INT64, Type.UINT64, Type.SINT64, Type.FIXED64, Type.SFIXED64)
+_FULL_NAME: Final = re.compile(rb"(\.\w+)+").fullmatch
+_TYPE_NAMES: Final = {kind.name.lower().encode() for kind in Type}
 _LITE_RUNTIME: Final = 3
 _GENERIC_SERVICES: Final = ("cc_generic_services", "java_generic_services")
 _MAX_PACKAGE_LENGTH, _MAX_PACKAGE_PARTS = 511, 101
@@ -53,6 +55,8 @@ def check(file: File, symbols: Symbols) -> None:
             _check_enum(node)
         elif isinstance(node, Service) and _is_lite(file) and any(map(file.options.last, _GENERIC_SERVICES)):
             node.error("a file for LITE_RUNTIME cannot have generic services")
+        if node.options and (problem := lifetime_problem(node)):
+            node.error(problem)
         if file.edition >= Edition.E2023:
             check_edition_rules(node)
     _check_extensions(node for node in nodes if isinstance(node, Field) and node.extendee is not None)
@@ -262,8 +266,8 @@ def _check_declarations(message: Message) -> None:
                 within.error(f"the extension with the number {number} repeats an earlier number or name")
             elif (name is None) != (kind is None) or (name is None and not one.last("reserved")):
                 within.error(f"the declaration of {number} needs both full_name and type")
-            elif name is not None and not re.fullmatch(rb"(\.\w+)+", name):
-                within.error(f"the full_name of {number} must be a name that starts with a dot")
+            elif name is not None and not (_FULL_NAME(name) and (kind in _TYPE_NAMES or _FULL_NAME(kind))):
+                within.error(f"the names in the declaration of {number} must start with a dot")
             seen.update({number, name} - {None})
 
 

@@ -34,8 +34,8 @@ def comments_before(tokens: Tokens, index: int) -> Comments:
     trailing = None if index else ""  # None: a comment can still become the trailing one
     if index:
         rest_of_line = pieces.pop(0)
-        if rest_of_line["block"] is not None and not rest_of_line[0].endswith("\n"):
-            return _NONE  # between two tokens on one line: it could belong to either
+        if not pieces and not rest_of_line[0].endswith("\n") and tokens.texts[index]:
+            return Comments(detached=(_text(rest_of_line),))  # between two tokens on one line: it could be either's
         trailing = None if rest_of_line.lastgroup is None else _text(rest_of_line)
     groups: list[list[str]] = []  # consecutive line comments form one group
     previous = None
@@ -49,8 +49,7 @@ def comments_before(tokens: Tokens, index: int) -> Comments:
         previous = piece.lastgroup
     texts = list(map("".join, groups))
     has_leading = previous is not None and tokens.texts[index] not in ("", "}", "]", ")")
-    # A lone comment before the first token, on the first line, is detached.
-    leading = texts.pop() if has_leading and (index or "\n" in gap or len(texts) > 1) else ""
+    leading = texts.pop() if has_leading else ""
     if trailing is None:
         trailing = texts.pop(0) if texts else ""
     return Comments(trailing, tuple(texts), leading)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import copysign
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from .tokens import integer_value, is_identifier, is_number, is_string, string_value
@@ -102,7 +103,7 @@ class Cursor:
         elif not is_number(token) and token not in ("inf", "nan") and not (text_format and token == "infinity"):
             self.expected(what)
         self.advance()
-        return sign * float(token)
+        return copysign(float(token), sign) if text_format else sign * float(token)
 
     def string(self, what: str) -> bytes:
         """Consume adjacent string literals."""

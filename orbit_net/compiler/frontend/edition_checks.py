@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from .tree import Node
 
-__all__ = ["check_edition_rules", "check_visibility"]
+__all__ = ["check_edition_rules", "check_visibility", "lifetime_problem"]
 
 _TITLE: Final = "TitleCase", re.compile(r"[A-Z][A-Za-z0-9]*")
 _LOWER: Final = "lower_snake_case", re.compile(r"[a-z](?:[a-z0-9.]|_(?=[a-z]))*")
@@ -38,6 +38,24 @@ def check_visibility(file: File) -> None:
         for target in used:
             if target is not None and target.file is not file and not _is_exported(target):
                 node.error(f"{target.full_name} is local to {target.file.name}; mark it export there")
+
+
+def lifetime_problem(node: Node) -> str | None:
+    """Return what is wrong with the ``feature_support`` of a field or an enum value, if anything."""
+    support = node.options.last("feature_support")
+    if support is None:
+        return None
+    introduced, deprecated, removed = (
+        support.last(f"edition_{name}") for name in ("introduced", "deprecated", "removed")
+    )
+    if (deprecated is None) != (support.last("deprecation_warning") is None):
+        return "feature_support needs both edition_deprecated and deprecation_warning, or neither"
+    if removed != introduced and (removed is None) != (support.last("removal_error") is None):
+        return "feature_support needs both edition_removed and removal_error, or neither"
+    given = [edition for edition in (introduced, deprecated, removed) if edition is not None]
+    if given != sorted(given) or (deprecated is not None and deprecated == removed):
+        return "the editions of feature_support must be in the order introduced, deprecated, removed"
+    return None
 
 
 def _is_exported(target: Message | Enum) -> bool:

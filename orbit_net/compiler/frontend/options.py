@@ -81,6 +81,7 @@ class _Option(Cursor):
 
     def _field(self, message: Message, name: str, inside: str, at: int) -> Field:
         """Return a field of a message, or an extension of it if the name is in parentheses."""
+        found: Node | None
         if name[0] == "(":
             found = self._find(name[1:-1], inside, at)
             if isinstance(found, Field) and found.extendee is not None and found.extended is None:
@@ -129,7 +130,9 @@ class _Option(Cursor):
             return self.text("a string").encode()
         if field.type in (Type.STRING, Type.BYTES):
             return self.string("a string")
-        return self.floating("a number", text_format=text_format)
+        integer_zero = not text_format and (self.token, self.peek()) == ("-", "0")  # which has no sign
+        value = self.floating("a number", text_format=text_format)
+        return 0.0 if integer_zero else value
 
     def _enum_value(self, enum: Enum, *, text_format: bool) -> int:
         at = self.index

@@ -124,7 +124,9 @@ INVALID = [
     (f'{P2} import "two.proto"; extend lib.two.Item {{ optional int32 a = 500; }}', "differs from the declaration"),
     (message(P2, "extensions 1 [declaration = { number: 2 reserved: true }];"), "not in the range"),
     (message(P2, 'extensions 1 [declaration = { number: 1 type: "int32" }];'), "needs both"),
+    (message(P2, 'extensions 1 [declaration = { number: 1 full_name: ".a" type: "A" }];'), "start with a dot"),
     # Custom options
+    (message(P3, "int32 a = 1 [feature_support.edition_removed = EDITION_2023];"), "removal_error"),
     (f"{OPTION} option (x) = 1;", "x is not defined"),
     (f"{OPTION} option (n) = 4294967296;", "must be from 0"),
     (f"{OPTION} option (n).a = 1;", "not a singular message"),

@@ -34,6 +34,7 @@ def compare_folder(peer, root, *others):
         tries = [
             (path.relative_to(base).as_posix(), base, *others) for base in path.parents if base.is_relative_to(root)
         ]
+        tries.sort(key=lambda one: not one[0].startswith("google/"))
         theirs, arguments = next(((found, one) for one in tries if (found := peer.by_protoc(*one))), (None, tries[0]))
         if theirs is None:
             assert isinstance(peer.by_us(*arguments), CompileError), path
