@@ -3,12 +3,14 @@
 import sys
 from pathlib import Path
 
-from grpc_tools import protoc
-
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))  # this tree's compiler: an installed one may be older
 
 from orbit_net.cli import main  # noqa: E402
+from orbit_net.compiler.frontend import read_files  # noqa: E402
+from orbit_net.compiler.frontend.wire import delimited  # noqa: E402
+from orbit_net.compiler.frontend.writer import serialize  # noqa: E402
+from orbit_net.compiler.inputs import find_inputs  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
 CODEC = ROOT / "tests" / "codec" / "protos"
@@ -22,8 +24,9 @@ def _generate(protos: Path, out: Path, *options: str) -> int:
 
 def _describe(proto: str, out: Path) -> int:
     """Write the descriptor from which google.protobuf makes its classes."""
-    paths = [f"--proto_path={path}" for path in (CODEC, Path(protoc.__file__).parent / "_proto")]
-    return protoc.main(["protoc", *paths, f"--descriptor_set_out={out}", str(CODEC / proto)])
+    *_, file = read_files(find_inputs([proto], [CODEC]))
+    out.write_bytes(delimited(1, serialize(file, source_info=False)))  # a FileDescriptorSet
+    return 0
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from .comments import docstring
+from .layout import call
 
 if TYPE_CHECKING:
     from .model import Method, Service
@@ -34,9 +35,11 @@ def _method(method: Method, names: Names) -> str:
     prefix = "" if method.server_streaming else "async "
     error, status = names.use("grpclib.exceptions", "GRPCError"), names.use("grpclib.const", "Status")
     lines = [
-        f"    {prefix}def {method.name}(self, {parameter}) -> {result}:",
+        call(f"    {prefix}def {method.name}(", ["self", parameter], f") -> {result}:"),
         docstring(method.comment or f"Answer ``{method.route}``.", "        "),
-        f'        raise {error}({status}.UNIMPLEMENTED, "Method {method.route} is not implemented")',
+        call(
+            f"        raise {error}(", [f"{status}.UNIMPLEMENTED", f'"Method {method.route} is not implemented"'], ")"
+        ),
     ]
     return "\n".join(lines)
 
@@ -60,12 +63,11 @@ def _shape(method: Method, names: Names) -> tuple[str, str]:
 
 def _mapping(service: Service, names: Names) -> str:
     result = f"{names.builtin('dict')}[{names.builtin('str')}, {names.use('grpclib.const', 'Handler')}]"
+    handlers = [_handler(method, names) for method in service.methods]
     lines = [
         f"    def __mapping__(self) -> {result}:",
         '        """Return the handler of each route."""',
-        "        return {",
-        *(f'            "{method.route}": {_handler(method, names)},' for method in service.methods),
-        "        }",
+        "\n".join(["        return {", *handlers, "        }"]) if handlers else "        return {}",
     ]
     return "\n".join(lines)
 
@@ -90,4 +92,4 @@ def _handler(method: Method, names: Names) -> str:
         names.message(method.request),
         names.message(method.reply),
     ]
-    return f"{names.use('grpclib.const', 'Handler')}({', '.join(arguments)})"
+    return call(f'            "{method.route}": {names.use("grpclib.const", "Handler")}(', arguments, "),")

@@ -7,45 +7,32 @@ from typing import TYPE_CHECKING
 
 from orbit_net.printable import printable
 
+from .frontend.locations import comments_of
+
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from .frontend.tree import Node
 
-    from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
-
-__all__ = ["Comments", "docstring", "plain"]
-
-# Field numbers of descriptor.proto: the path of service i is (6, i), that of its method j (6, i, 2, j).
-_SERVICE = 6
-_METHOD = 2
+__all__ = ["docstring", "full_comment", "main_comment"]
 
 
-class Comments:
-    """The comments of one file."""
+def main_comment(node: Node) -> str:
+    """Return the comment before a declaration, else the one after it, else an empty text."""
+    _, leading, trailing = comments_of(node)
+    return _stripped(leading) or _stripped(trailing)
 
-    def __init__(self, file: FileDescriptorProto) -> None:
-        info = file.source_code_info
-        self._texts: Mapping[tuple[int, ...], str] = {
-            tuple(location.path): _stripped(location.leading_comments) or _stripped(location.trailing_comments)
-            for location in (info.location if info is not None else [])
-        }
 
-    def of_service(self, index: int) -> str:
-        """Return what the file says of its service: the comment before it, else the one behind it, else nothing."""
-        return self._texts.get((_SERVICE, index), "")
-
-    def of_method(self, service: int, index: int) -> str:
-        """Return what the file says of an rpc, found as for a service."""
-        return self._texts.get((_SERVICE, service, _METHOD, index), "")
+def full_comment(node: Node) -> str:
+    """Return all comments of a declaration as paragraphs. The long ones of Google's own types are left out."""
+    detached, leading, trailing = comments_of(node)
+    if not (detached or leading or trailing) or node.full_name.startswith("google.protobuf."):
+        return ""
+    return "\n\n".join(filter(None, map(_stripped, (*detached, leading, trailing))))
 
 
 def _stripped(comment: str) -> str:
-    lines = [line.rstrip() for line in plain(comment).splitlines()]
-    return textwrap.dedent("\n".join(lines)).strip()
-
-
-def plain(comment: str) -> str:
-    """Return a comment with plain line ends, and with escapes for the characters that Python's text cannot hold."""
-    return printable(comment.replace("\r\n", "\n"), "\n\t")
+    """Return a comment without its margin, and with escapes for the characters that source text cannot hold."""
+    lines = [line.rstrip() for line in printable(comment.replace("\r\n", "\n"), "\n\t").splitlines()]
+    return (textwrap.dedent("\n".join(lines)) if len(lines) > 1 else "".join(lines)).strip()
 
 
 def docstring(text: str, indent: str) -> str:

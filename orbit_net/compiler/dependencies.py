@@ -1,46 +1,67 @@
-"""What files of protos need: themselves and all that they import."""
+"""The files that a set of ``.proto`` files depends on."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .declarations import declarations, messages_of
+from .frontend.tree import Field, Message, Method
+from .symbols import declarations
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-    from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
+    from .frontend.tree import File
 
-__all__ = ["closure", "with_classes"]
+__all__ = ["closure", "generated_extensions", "with_classes"]
 
 _OPTIONS = "google/protobuf/descriptor.proto"
 
 
-def closure(names: Collection[str], files: Sequence[FileDescriptorProto]) -> list[FileDescriptorProto]:
-    """Return the files of these names and all that they import, in the order of ``files``, which is protoc's."""
-    return _reached(names, files, lambda file: file.dependency)
+def closure(names: Collection[str], files: Sequence[File]) -> list[File]:
+    """Return the files of these names and all that they import, in the order of ``files``."""
+    return _reached(names, files, _imports)
 
 
-def with_classes(names: Collection[str], files: Sequence[FileDescriptorProto]) -> list[FileDescriptorProto]:
+def with_classes(names: Collection[str], files: Sequence[File]) -> list[File]:
     """Return the files whose messages a program may need: :func:`closure` without those that only compilers read.
 
-    Those declare options, as ``google/api/annotations.proto`` does. Who uses one of their messages gets it nonetheless.
+    Those declare options, as ``google/api/annotations.proto`` does. They are included if one of their types is used.
     """
-    owners = {f".{declaration.full_name}": file.name for file in files for declaration in declarations(file)}
-    for_compilers = {file.name for file in files if file.name == _OPTIONS or _declares_options(file)}
+    for_compilers = {file.name for file in files if file.name == _OPTIONS or any(map(_is_option, _extensions(file)))}
 
-    def needs(file: FileDescriptorProto) -> Iterator[str]:
-        yield from (name for name in file.dependency if name not in for_compilers)
-        yield from (owners[name] for name in _types(file) if name in owners)
+    def needs(file: File) -> Iterator[str]:
+        yield from (name for name in _imports(file) if name not in for_compilers)
+        yield from (one.target.file.name for one in generated_extensions(file) if one.target)
+        for node in file.walk():
+            if isinstance(node, Field) and node.target and not node.extended:
+                yield node.target.file.name
+            elif isinstance(node, Method):
+                yield from (target.file.name for target in node.targets)
 
     return _reached(names, files, needs)
 
 
-def _reached(
-    names: Collection[str],
-    files: Sequence[FileDescriptorProto],
-    needs: Callable[[FileDescriptorProto], Iterable[str]],
-) -> list[FileDescriptorProto]:
+def generated_extensions(file: File) -> Iterator[Field]:
+    """Yield the extensions that generated code declares: all but options and the items of message sets."""
+    for field in _extensions(file):
+        if field.extended and not _is_option(field) and not field.extended.options.last("message_set_wire_format"):
+            yield field
+
+
+def _extensions(file: File) -> Iterator[Field]:
+    yield from file.extensions
+    yield from (field for node in declarations(file) if isinstance(node, Message) for field in node.extensions)
+
+
+def _is_option(extension: Field) -> bool:
+    return extension.extended is not None and extension.extended.full_name.startswith("google.protobuf.")
+
+
+def _imports(file: File) -> list[str]:
+    return [one.name for one in file.imports if one.kind != "option"]
+
+
+def _reached(names: Collection[str], files: Sequence[File], needs: Callable[[File], Iterable[str]]) -> list[File]:
     by_name = {file.name: file for file in files}
     found: set[str] = set()
     waiting = list(names)
@@ -49,18 +70,5 @@ def _reached(
         if name in by_name and name not in found:
             found.add(name)
             waiting += needs(by_name[name])
-    # protoc lists each file after its imports: whoever reads these one by one knows all that the next one needs.
+    # Each file follows its imports, so a reader can load them one by one.
     return [file for file in files if file.name in found]
-
-
-def _declares_options(file: FileDescriptorProto) -> bool:
-    extensions = [*file.extension, *(each for message in messages_of(file) for each in message.extension)]
-    return any(each.extendee.startswith(".google.protobuf.") for each in extensions)
-
-
-def _types(file: FileDescriptorProto) -> Iterator[str]:
-    """Yield the types of all fields and rpcs, named as in a descriptor; numbers and text have none."""
-    yield from (field.type_name for message in messages_of(file) for field in message.field)
-    yield from (
-        name for service in file.service for rpc in service.method for name in (rpc.input_type, rpc.output_type)
-    )

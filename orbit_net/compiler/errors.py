@@ -25,7 +25,7 @@ class Mistake:
 
 
 class CompileError(OrbitError):
-    """A ``.proto`` file, an option or a missing tool stops the generator; nothing was written.
+    """A ``.proto`` file or an option stops the generator; nothing was written.
 
     The text has a line for each of ``mistakes``.
     """

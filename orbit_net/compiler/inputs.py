@@ -42,7 +42,7 @@ class Inputs:
 
 def check_name(name: str) -> None:
     """Refuse the name of a file that is more than a name where it is written down, or shown."""
-    # It stands in the comments of what is generated, ours and betterproto2's, and a second line would be code.
+    # It stands in the comments of what is generated, and a second line would be code.
     if printable(name) != name:
         raise CompileError(f"the name {name!r} has a character that cannot be printed; rename the file")
 

@@ -1,62 +1,179 @@
-"""The messages, by betterproto2's own compiler, run so that the same input gives the same bytes everywhere."""
+"""The modules of messages and enums: one per proto package. :mod:`orbit_net.message` has their base classes."""
 
 from __future__ import annotations
 
-import os
-import re
-import sysconfig
-import tempfile
-from pathlib import Path, PurePath, PurePosixPath
+import textwrap
+from collections import defaultdict
+from pathlib import PurePosixPath
+from typing import TYPE_CHECKING, Final
 
-from betterproto2_compiler.lib.google.protobuf.compiler import CodeGeneratorRequest, CodeGeneratorResponse
-
-from .annotations import annotated
+from .casing import pascal_case, snake_case
+from .comments import docstring, full_comment
+from .dependencies import generated_extensions
 from .errors import CompileError
-from .interpreter import run_module
-from .layout import LINE_LENGTH
+from .fields import WRAPPERS, FieldWriter
+from .frontend.features import is_closed
+from .frontend.locations import mistake
+from .frontend.tree import Enum, Message
+from .layout import call, collection
+from .marks import MARK, PLAIN_PACKAGE
+from .members import field_names, value_names
+from .namespace import Namespace
+from .reserved_names import FIELDS, free_name
+from .symbols import POOL_MODULE, declarations
 
-__all__ = ["generate_messages", "messages_path"]
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-# betterproto2's own stubs send from asyncio tasks; ours take their place.
-_NO_SERVICES = "client_generation=none,server_generation=none"
+    from .frontend.tree import Field, File, Node
+    from .symbols import Symbols
+
+__all__ = ["generate_messages"]
+
+_POOL: Final = f'''\
+{MARK}"""The messages of these packages by their names, for google.protobuf.Any."""
+
+# mypy: disable-error-code="no-untyped-call"
+
+import betterproto2
+
+default_message_pool = betterproto2.MessagePool()
+'''
+_BASES: Final = {
+    **{f"google.protobuf.{name}": f"{name}Base" for name in ("Any", "Duration", "Timestamp")},
+    **{f"google.protobuf.{name}": "WellKnownBase" for name in ("FieldMask", "ListValue", "Struct", "Value")},
+}
 
 
-def generate_messages(request: CodeGeneratorRequest) -> dict[str, str]:
-    """Return the files of betterproto2's compiler for a request, by their paths.
+def generate_messages(files: Iterable[File], symbols: Symbols, others: Iterable[str]) -> dict[str, str]:
+    """Return the modules of messages, the packages around them and the message pool, by their paths.
 
-    They are clean for type checkers in strict mode. Raises CompileError with the compiler's words if it fails.
+    ``others`` are the paths of the other modules that are generated. Raises CompileError for names that collide.
     """
-    request.parameter = _NO_SERVICES
-    with tempfile.TemporaryDirectory() as directory:
-        # It skips files that exist in the working directory, formats as the ruff settings found from there say,
-        # and finds ruff on PATH.
-        Path(directory, "ruff.toml").write_text(f"line-length = {LINE_LENGTH}\n", encoding="utf-8")
-        done = run_module(
-            "betterproto2_compiler.plugin", given=bytes(request), directory=Path(directory), **_environment()
-        )
-    if done.returncode:
-        complaints = done.stderr.decode(errors="replace")
-        raise CompileError(f"betterproto2_compiler failed: {_reason(complaints) or f'status {done.returncode}'}")
-    response = CodeGeneratorResponse.parse(done.stdout)
-    if response.error:
-        raise CompileError(f"betterproto2_compiler: {response.error}")
-    # On Windows it gives them with that system's separators.
-    files = {PurePath(file.name).as_posix(): file.content for file in response.file}
-    return {path: annotated(path, text) for path, text in files.items()}
+    packages: dict[str, list[File]] = {}
+    for file in sorted(files, key=lambda file: file.name):
+        packages.setdefault(file.full_name, []).append(file)
+    generated = {f"{POOL_MODULE}.py": _POOL}
+    modules = [path.removesuffix(".py").replace("/", ".") for path in (*generated, *others)]
+    submodules: dict[str, set[str]] = defaultdict(set)
+    for module in (*packages, *modules):
+        while module:
+            module, _, name = module.rpartition(".")
+            submodules[module].add(name)
+    generated |= {_path(package): PLAIN_PACKAGE for package in submodules}
+    for package, sources in packages.items():
+        generated[_path(package)] = _ModuleWriter(package, sources, symbols, submodules[package]).text()
+    return generated | {"py.typed": ""}
 
 
-def messages_path(package: str) -> str:
-    """Return the file that has the messages of a proto package."""
+def _path(package: str) -> str:
     return str(PurePosixPath(*package.split("."), "__init__.py"))
 
 
-def _reason(complaints: str) -> str:
-    """Return the last line that names an exception: the rest is a traceback, and of use to nobody who runs this."""
-    found = [line for line in complaints.splitlines() if re.match(r"[\w.]*(Error|Exception)\b", line)]
-    return found[-1].rstrip(":") if found else complaints.strip().rpartition("\n")[2]
+class _ModuleWriter:
+    """Writes the module of one proto package."""
+
+    def __init__(self, package: str, files: Sequence[File], symbols: Symbols, submodules: Collection[str]) -> None:
+        self._files = files
+        self._symbols = symbols
+        # Sorted, so that moving a declaration within its package does not change the output.
+        nodes = sorted((node for file in files for node in declarations(file)), key=lambda node: symbols[node].name)
+        self._classes = {symbols[node].name: node for node in nodes}
+        for name in sorted(self._classes.keys() & submodules):
+            text = f"the module {f'{package}.{name}'.lstrip('.')} would replace the class {name}; rename one"
+            raise CompileError(mistake(self._classes[name], text))
+        self._fields = {node: field_names(node) for node in nodes if isinstance(node, Message)}
+        self._extensions: dict[str, dict[str, Field]] = defaultdict(dict)
+        for field in (field for file in files for field in generated_extensions(file)):
+            assert field.extended is not None
+            attribute = free_name(f"{snake_case(field.name)}_{field.number}", FIELDS)
+            self._extensions[field.extended.full_name][attribute] = field
+        attributes = (name for fields in (*self._fields.values(), *self._extensions.values()) for name in fields)
+        self._names = Namespace(package, submodules, [*self._classes, *attributes])
+
+    def text(self) -> str:
+        classes = [
+            *(self._enum(name, node) for name, node in self._classes.items() if isinstance(node, Enum)),
+            *(self._message(name, node) for name, node in self._classes.items() if isinstance(node, Message)),
+            *(self._extension_class(*each) for each in sorted(self._extensions.items())),
+        ]
+        exported = [f'"{name}"' for name in self._classes]
+        head = [
+            f"{MARK}# sources: {', '.join(file.name for file in self._files)}",
+            *self._names.imports(),
+            collection("__all__ = [", exported, "]") if exported else "__all__ = ()",
+        ]
+        return "\n\n\n".join(filter(None, ["\n\n".join(head), *classes, self._names.late_imports()])) + "\n"
+
+    def _enum(self, name: str, enum: Enum) -> str:
+        members = value_names(enum, name)
+        properties = f'    __proto_name__ = "{enum.full_name}"'
+        if any(member != value.name for member, value in members.items()):
+            values = [f'"{value.name}": {value.number}' for value in enum.values]
+            properties += "\n" + collection("    __proto_values__ = {", values, "}")
+        body = _members((f"    {member} = {value.number}", value) for member, value in members.items())
+        head = f"class {name}({self._names.runtime('ClosedEnum' if is_closed(enum) else 'Enum')}):"
+        return _class(head, full_comment(enum), properties, body)
+
+    def _message(self, name: str, message: Message) -> str:
+        fields = self._fields[message]
+        if message.full_name in WRAPPERS:
+            base = f"WrapperBase[{self._names.builtin(WRAPPERS[message.full_name])}]"
+        else:
+            base = _BASES.get(message.full_name, "Message")
+        head = self._dataclass(name, base, f'name="{message.full_name}"')
+        return _class(head, _description(message), self._body(fields), self._warnings(name, message, fields))
+
+    def _extension_class(self, extended: str, fields: Mapping[str, Field]) -> str:
+        name = self._names.take(f"_{pascal_case(extended)}Extensions")
+        first, *rest = self._dataclass(name, "Message", f'extends="{extended}"').split("\n", 2)
+        rest[0] += "  # pyright: ignore[reportUnusedClass]"
+        comment = f"Declares extensions of ``{extended}`` for its JSON form."
+        return _class("\n".join([first, *rest]), comment, self._body(fields))
+
+    def _dataclass(self, name: str, base: str, keyword: str) -> str:
+        head = call(f"class {name}(", [self._names.runtime(base), keyword, f"pool={self._names.pool()}"], "):")
+        return f"@{self._names.use('dataclass', 'dataclasses')}(eq=False, repr=False)\n{head}"
+
+    def _body(self, fields: Mapping[str, Field]) -> str:
+        writer = FieldWriter(self._symbols, self._names, fields)
+        return _members((writer.declaration(attribute, field), field) for attribute, field in fields.items())
+
+    def _warnings(self, name: str, message: Message, fields: Mapping[str, Field]) -> str:
+        """Return the method that warns when a deprecated message is made, or a deprecated field is given."""
+        deprecated = [attribute for attribute, field in fields.items() if field.options.last("deprecated")]
+        if not deprecated and not message.options.last("deprecated"):
+            return ""
+        warn, category = f"{self._names.use('warnings')}.warn(", self._names.builtin("DeprecationWarning")
+        lines = ["    def __post_init__(self) -> None:", f"        {self._names.builtin('super')}().__post_init__()"]
+        if message.options.last("deprecated"):
+            lines.append(call(f"        {warn}", [f'"{name} is deprecated"', category], ")"))
+        for attribute in deprecated:
+            lines.append(f'        if self.is_set("{attribute}"):')
+            lines.append(call(f"            {warn}", [f'"{name}.{attribute} is deprecated"', category], ")"))
+        return "\n".join(lines)
 
 
-def _environment() -> dict[str, str]:
-    # A fixed hash seed: it writes imports in the order of a set.
-    path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)])
-    return {"PATH": path, "PYTHONHASHSEED": "0"}
+def _class(head: str, comment: str, *blocks: str) -> str:
+    body = "\n\n".join(filter(None, [comment and docstring(comment, "    "), *blocks]))
+    return f"{head}\n{body or '    pass'}"
+
+
+def _members(members: Iterable[tuple[str, Node]]) -> str:
+    """Return assignments, each with the comment of its declaration as a docstring."""
+    lines = []
+    for assignment, node in members:
+        comment = full_comment(node)
+        lines.append(f"{assignment}\n{docstring(comment, '    ')}\n" if comment else assignment)
+    return "\n".join(lines).rstrip("\n")
+
+
+def _description(message: Message) -> str:
+    oneofs = "\n".join(_oneofs(message))
+    return "\n\n".join(filter(None, [full_comment(message), oneofs and f"Oneofs:\n{oneofs}"]))
+
+
+def _oneofs(message: Message) -> Iterator[str]:
+    for oneof in dict.fromkeys(field.oneof for field in message.fields if field.oneof and not field.proto3_optional):
+        comment = textwrap.indent(full_comment(oneof), " " * 6).lstrip()
+        yield f"    - {oneof.name}: {comment}" if comment else f"    - {oneof.name}"

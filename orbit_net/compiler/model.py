@@ -5,24 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from betterproto2_compiler.compile.naming import pythonize_class_name, pythonize_method_name
-
-from .comments import Comments
+from .casing import pascal_case, snake_case
+from .comments import main_comment
 from .dependencies import closure
 from .errors import CompileError
-from .places import mistake
+from .frontend.locations import mistake
 from .reserved_names import METHODS, free_name
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
-    from betterproto2_compiler.lib.google.protobuf import (
-        FileDescriptorProto,
-        MethodDescriptorProto,
-        ServiceDescriptorProto,
-    )
-
-    from .symbols import MessageClass, Symbols
+    from .frontend import tree
+    from .symbols import ClassName, Symbols
 
 __all__ = ["Method", "Module", "Service", "modules"]
 
@@ -33,8 +27,8 @@ class Method:
 
     name: str
     route: str
-    request: MessageClass
-    reply: MessageClass
+    request: ClassName
+    reply: ClassName
     client_streaming: bool
     server_streaming: bool
     comment: str
@@ -72,28 +66,26 @@ class Module:
     package: str
     files: Sequence[str]
     services: Sequence[Service]
-    sources: Sequence[FileDescriptorProto]
+    sources: Sequence[tree.File]
 
 
-def modules(files: Sequence[FileDescriptorProto], wanted: Collection[str], symbols: Symbols) -> list[Module]:
+def modules(files: Sequence[tree.File], wanted: Collection[str], symbols: Symbols) -> list[Module]:
     """Return a module for each package that has services in the ``wanted`` ones of ``files``, ordered by their names.
 
     Raises CompileError if two services, or two of their rpcs, would need the same name in Python.
     """
-    packages: dict[str, list[FileDescriptorProto]] = {}
+    packages: dict[str, list[tree.File]] = {}
     # protoc lists files in the order of the command and of their imports; what is generated must not depend on it.
     for file in sorted(files, key=lambda file: file.name):
-        if file.service and file.name in wanted:
-            packages.setdefault(file.package, []).append(file)
+        if file.services and file.name in wanted:
+            packages.setdefault(file.full_name, []).append(file)
     return [_module(package, packages[package], files, symbols) for package in sorted(packages)]
 
 
-def _module(
-    package: str, files: Sequence[FileDescriptorProto], all_files: Sequence[FileDescriptorProto], symbols: Symbols
-) -> Module:
-    services = [service for file in files for service in _services(file, symbols)]
+def _module(package: str, files: Sequence[tree.File], all_files: Sequence[tree.File], symbols: Symbols) -> Module:
+    declared = [service for file in files for service in file.services]
+    services = [_service(service, symbols) for service in declared]
     names = [file.name for file in files]
-    declared = ((file, service) for file in files for service in file.service)
     _refuse_twins(
         f"the services {{}} of package {package or '(none)'}", (service.name for service in services), declared
     )
@@ -102,58 +94,33 @@ def _module(
     return Module(package, names, services, closure(names, all_files))
 
 
-def _services(file: FileDescriptorProto, symbols: Symbols) -> list[Service]:
-    comments = Comments(file)
-    prefix = f"{file.package}." if file.package else ""
-    return [
-        _service(file, service, f"{prefix}{service.name}", index, comments, symbols)
-        for index, service in enumerate(file.service)
-    ]
-
-
-def _service(
-    file: FileDescriptorProto,
-    service: ServiceDescriptorProto,
-    full_name: str,
-    index: int,
-    comments: Comments,
-    symbols: Symbols,
-) -> Service:
-    name = pythonize_class_name(service.name)
+def _service(service: tree.Service, symbols: Symbols) -> Service:
+    name, full_name = pascal_case(service.name), service.full_name
     if not name.isidentifier():
-        text = f"the service {full_name} has no name that Python can have; rename it"
-        raise CompileError(mistake(file, service, text))
-    methods = [
-        _method(method, full_name, comments.of_method(index, number), symbols)
-        for number, method in enumerate(service.method)
-    ]
+        raise CompileError(mistake(service, f"the service {full_name} has no name that Python can have; rename it"))
+    methods = [_method(method, full_name, symbols) for method in service.methods]
     # ``GetUser`` and ``get_user`` are two rpcs in a proto, and one method in Python.
-    declared = ((file, method) for method in service.method)
-    _refuse_twins(f"the rpcs {{}} of {full_name}", (method.name for method in methods), declared)
-    return Service(name, full_name, methods, comments.of_service(index))
+    _refuse_twins(f"the rpcs {{}} of {full_name}", (method.name for method in methods), service.methods)
+    return Service(name, full_name, methods, main_comment(service))
 
 
-def _method(method: MethodDescriptorProto, service: str, comment: str, symbols: Symbols) -> Method:
+def _method(method: tree.Method, service: str, symbols: Symbols) -> Method:
     return Method(
-        name=free_name(pythonize_method_name(method.name), METHODS),
+        name=free_name(snake_case(method.name), METHODS),
         route=f"/{service}/{method.name}",
-        request=symbols.find(method.input_type),
-        reply=symbols.find(method.output_type),
-        client_streaming=method.client_streaming,
-        server_streaming=method.server_streaming,
-        comment=comment,
+        request=symbols[method.targets[0]],
+        reply=symbols[method.targets[1]],
+        client_streaming=method.streams[0],
+        server_streaming=method.streams[1],
+        comment=main_comment(method),
     )
 
 
-def _refuse_twins(
-    what: str,
-    names: Iterable[str],
-    declared: Iterable[tuple[FileDescriptorProto, ServiceDescriptorProto | MethodDescriptorProto]],
-) -> None:
+def _refuse_twins(what: str, names: Iterable[str], declared: Iterable[tree.Node]) -> None:
     """Refuse two declarations of one name; ``names`` are those that they get in Python."""
     owners: dict[str, str] = {}
-    for name, (file, proto) in zip(names, declared, strict=True):
+    for name, node in zip(names, declared, strict=True):
         if name in owners:
-            both = what.format(f"{owners[name]} and {proto.name}")
-            raise CompileError(mistake(file, proto, f"{both} would both be called {name} in Python; rename one"))
-        owners[name] = proto.name
+            both = what.format(f"{owners[name]} and {node.name}")
+            raise CompileError(mistake(node, f"{both} would both be called {name} in Python; rename one"))
+        owners[name] = node.name

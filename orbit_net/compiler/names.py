@@ -9,14 +9,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from betterproto2_compiler.compile.naming import pythonize_class_name
+from .casing import pascal_case
+from .layout import LINE_LENGTH, collection
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from .symbols import MessageClass
+    from .symbols import ClassName
 
-__all__ = ["Names"]
+__all__ = ["Names", "relative_module"]
 
 
 class Names:
@@ -25,21 +26,21 @@ class Names:
     def __init__(self, package: str, defined: Collection[str]) -> None:
         self._package = package
         self._taken = set(defined)
-        self._messages: dict[MessageClass, str] = {}
+        self._messages: dict[ClassName, str] = {}
         self._imports: dict[tuple[str, str], str] = {}
 
-    def add_messages(self, messages: Iterable[MessageClass]) -> None:
+    def add_messages(self, messages: Iterable[ClassName]) -> None:
         """Import these message classes: plainly where the name is free, else under one that tells their package."""
         # The package's own messages first: of two called Status, its users know that one by the plain name. Sorted, so
         # that the same protos give the same text whatever the order in which protoc lists them.
         own_first = sorted(set(messages), key=lambda message: (message.package != self._package, message))
         for message in own_first:
-            qualified = f"{pythonize_class_name(message.package)}{message.name}"
+            qualified = f"{pascal_case(message.package)}{message.name}"
             local = self._take(message.name, f"{message.name}Message" if qualified == message.name else qualified)
             self._messages[message] = local
-            self._imports[self._relative(message.package), message.name] = local
+            self._imports[relative_module(self._package, message.package), message.name] = local
 
-    def message(self, message: MessageClass) -> str:
+    def message(self, message: ClassName) -> str:
         """Return what the module calls a message class that was added."""
         return self._messages[message]
 
@@ -69,9 +70,9 @@ class Names:
 
     def _import_line(self, module: str) -> str:
         names = sorted((name, local) for (found, name), local in self._imports.items() if found == module)
-        return f"from {module} import " + ", ".join(
-            name if name == local else f"{name} as {local}" for name, local in names
-        )
+        items = [name if name == local else f"{name} as {local}" for name, local in names]
+        line = f"from {module} import {', '.join(items)}"
+        return line if len(line) <= LINE_LENGTH else collection(f"from {module} import (", items, ")")
 
     def _take(self, name: str, otherwise: str) -> str:
         if name in self._taken:
@@ -81,13 +82,14 @@ class Names:
         self._taken.add(name)
         return name
 
-    def _relative(self, package: str) -> str:
-        """Return the relative module from which this package imports the messages of that one."""
-        here, there = _parts(self._package), _parts(package)
-        shared = 0
-        while shared < min(len(here), len(there)) and here[shared] == there[shared]:
-            shared += 1
-        return "." * (len(here) - shared + 1) + ".".join(there[shared:])
+
+def relative_module(importer: str, package: str) -> str:
+    """Return the name of ``package`` in a relative import by a module in the package ``importer``."""
+    here, there = _parts(importer), _parts(package)
+    shared = 0
+    while shared < min(len(here), len(there)) and here[shared] == there[shared]:
+        shared += 1
+    return "." * (len(here) - shared + 1) + ".".join(there[shared:])
 
 
 def _parts(package: str) -> list[str]:

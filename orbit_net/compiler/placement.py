@@ -1,24 +1,24 @@
 """Generated packages for a folder that Python imports from: ``import greeter``, not ``from generated import greeter``.
 
-What betterproto2 and we generate is one package, whose modules find each other by relative imports. Without that
+The generated code is one package, whose modules find each other by relative imports. Without that
 package around them, those to another package at the top must name it; what stays below its top is right as it is.
 """
 
 from __future__ import annotations
 
-import ast
+import re
 import sys
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 
 from .errors import CompileError
+from .frontend.locations import mistake
 from .marks import PLAIN_PACKAGE
-from .places import mistake
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
+    from .frontend.tree import File
 
 __all__ = ["on_path", "refuse_without_package"]
 
@@ -28,10 +28,10 @@ _TAKEN |= {"h2", "hpack", "hyperframe", "idna", "multidict", "orbit_net", "six",
 _TAKEN |= {"attr", "attrs", "outcome", "sniffio", "sortedcontainers", "trio"}
 
 
-def refuse_without_package(files: Iterable[FileDescriptorProto]) -> None:
+def refuse_without_package(files: Iterable[File]) -> None:
     """Raise CompileError for a file without a package: there would be no module to import its messages from."""
     text = "without a package, no module on the path has its messages; add a line such as 'package greeter;'"
-    mistakes = [mistake(file, None, text) for file in files if not file.package]
+    mistakes = [mistake(file, text) for file in files if not file.full_name]
     if mistakes:
         raise CompileError(*mistakes)
 
@@ -64,17 +64,12 @@ def _free(name: str, tops: set[str]) -> str:
 
 def _absolute(text: str, level: int, names: Mapping[str, str]) -> str:
     """Return a module whose relative imports of ``level``, which lead out of its top package, name others instead."""
-    lines = text.split("\n")
-    for node in ast.parse(text).body:
-        if not isinstance(node, ast.ImportFrom) or node.level != level:
-            continue
-        start = node.lineno - 1
-        if node.module is None:
-            # "from .. import shop as _shop__"; each stands in a line of its own.
-            [alias] = node.names
-            lines[start] = f"import {names[alias.name]} as {alias.asname or alias.name}"
-        else:
-            top, dot, below = node.module.partition(".")
-            module = f"{names.get(top, top)}{dot}{below}"
-            lines[start] = lines[start].replace(f"from {'.' * level}{node.module} ", f"from {module} ", 1)
-    return "\n".join(lines)
+
+    def replace(found: re.Match[str]) -> str:
+        if found["top"]:
+            return f"from {names.get(found['top'], found['top'])}"
+        return f"import {names[found['package']]} as {found['alias'] or found['package']}"
+
+    # Comments of protos cannot match: they are indented.
+    pattern = rf"^from \.{{{level}}}(?:(?P<top>\w+)| import (?P<package>\w+)(?: as (?P<alias>\w+))?)"
+    return re.sub(pattern, replace, text, flags=re.MULTILINE)

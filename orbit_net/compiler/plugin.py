@@ -8,33 +8,26 @@ a module beside its messages, and one more with their descriptors.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
-
-from betterproto2_compiler.lib.google.protobuf.compiler import (
-    CodeGeneratorRequest,
-    CodeGeneratorResponse,
-    CodeGeneratorResponseFeature,
-    CodeGeneratorResponseFile,
-)
+from typing import TYPE_CHECKING, Any
 
 from orbit_net.printable import printable
 
-from .build import compile_descriptors
+from .build import generate_files
 from .errors import CompileError, Mistake
+from .frontend.descriptors import read_descriptors
+from .frontend.tree import Edition
+from .frontend.wire import delimited, number
 from .parameters import Parameters
-from .raw import read_file, submessages, without_field
-from .services import generate_services
+from .raw import submessages
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
 __all__ = ["generate", "main"]
 
-_FILE_OF_REQUEST, _SOURCE_FILE_OF_REQUEST = 15, 17
-"""The fields of google.protobuf.compiler.CodeGeneratorRequest; the second has options that are not for programs."""
-_FEATURES = CodeGeneratorResponseFeature.PROTO3_OPTIONAL | CodeGeneratorResponseFeature.SUPPORTS_EDITIONS
-_EDITIONS = (998, 1001)
-"""EDITION_PROTO2 to EDITION_2024, of google.protobuf.Edition. What google.protobuf here does not know, it refuses."""
+# The field numbers in this module are those of google/protobuf/compiler/plugin.proto.
+_CAPABILITIES = number(2, 0b11) + number(3, min(Edition)) + number(4, max(Edition))
+"""FEATURE_PROTO3_OPTIONAL and FEATURE_SUPPORTS_EDITIONS, and the range of editions."""
 
 
 def main() -> None:
@@ -43,44 +36,49 @@ def main() -> None:
         sys.exit("protoc-gen-orbit_net is a plugin: run protoc with --orbit_net_out=DIR, or orbit-net gen")
     data = sys.stdin.buffer.read()
     try:
-        rest = without_field(without_field(data, _FILE_OF_REQUEST), _SOURCE_FILE_OF_REQUEST)
-        request = CodeGeneratorRequest.parse(rest)
-        raw = list(submessages(data, _FILE_OF_REQUEST))
-        request.proto_file = list(map(read_file, raw))
-    except Exception as error:  # noqa: BLE001 - betterproto2 documents no exception for bytes that are no message
+        names = [name.decode() for name in submessages(data, 1)]
+        parameter = b"".join(submessages(data, 2)).decode()
+        descriptors = list(submessages(data, 15))
+    except (ValueError, IndexError) as error:
         # plugin.proto: a fault of the caller goes to standard error with an exit status. What is wrong in a .proto goes
-        # into the response, with exit status 0, so that protoc shows it as its own: see generate().
+        # into the response, with exit status 0, so that protoc shows it as its own.
         sys.exit(f"protoc-gen-orbit_net: standard input is not a request of protoc: {printable(str(error))}")
-    names = (file.name for file in request.proto_file)
-    sys.stdout.buffer.write(bytes(generate(request, dict(zip(names, raw, strict=True)))))
+    sys.stdout.buffer.write(_response(descriptors, names, parameter))
 
 
-def generate(request: CodeGeneratorRequest, raw: Mapping[str, bytes] | None = None) -> CodeGeneratorResponse:
-    """Return the modules that a request asks for; what is wrong with it goes into ``error``, where protoc shows it.
+def generate(request: Any, raw: Mapping[str, bytes] | None = None) -> Any:
+    """Return the ``CodeGeneratorResponse`` to a ``CodeGeneratorRequest``; errors are reported in its field ``error``.
 
-    ``raw`` are the files of the request by their names, as protoc has serialized them.
+    Args:
+        request: An instance of the class of ``google.protobuf.compiler.plugin_pb2`` or of betterproto2_compiler. The
+            class of the response is from the same module.
+        raw: The files of the request by their names, as protoc serialized them. betterproto2_compiler's classes lose
+            options that are set to their default, such as ``[packed = false]``.
     """
-    response = CodeGeneratorResponse(
-        supported_features=_FEATURES, minimum_edition=_EDITIONS[0], maximum_edition=_EDITIONS[1]
-    )
+    modules = (sys.modules.get(cls.__module__) for cls in type(request).__mro__)
+    module: Any = next((one for one in modules if hasattr(one, "CodeGeneratorResponse")), None)
+    if module is None:
+        raise TypeError(f"request must be a CodeGeneratorRequest, not {type(request).__name__}")
+    descriptors = [(raw or {}).get(file.name) or file.SerializeToString() for file in request.proto_file]
+    return module.CodeGeneratorResponse.FromString(_response(descriptors, request.file_to_generate, request.parameter))
+
+
+def _response(descriptors: Iterable[bytes], names: Collection[str], parameter: str) -> bytes:
     try:
-        files = _files(request, raw or {file.name: bytes(file) for file in request.proto_file})
+        files = _files(descriptors, set(names), Parameters.parse(parameter))
     except CompileError as error:
-        response.error = f"orbit_net: {error}"
-    else:
-        response.file = [CodeGeneratorResponseFile(name=name, content=text) for name, text in files.items()]
-    return response
+        return delimited(1, f"orbit_net: {error}") + _CAPABILITIES
+    entries = (delimited(15, delimited(1, name) + delimited(15, text)) for name, text in files.items())
+    return _CAPABILITIES + b"".join(entries)
 
 
-def _files(request: CodeGeneratorRequest, raw: Mapping[str, bytes]) -> Mapping[str, str]:
-    parameters = Parameters.parse(request.parameter)
-    if parameters.messages:
-        return compile_descriptors(list(raw.values()), request.file_to_generate, parameters)
-    if parameters.on_path:
-        raise CompileError("on_path is for those who have the messages from here as well: add messages")
-    for file in request.proto_file:
-        # What betterproto2's own plugin makes of the messages is right for proto3 only.
-        if file.name in request.file_to_generate and file.syntax != "proto3":
-            text = "without the option 'messages', only files of proto3 are taken"
-            raise CompileError(Mistake(text, file.name))
-    return generate_services(request.proto_file, request.file_to_generate, raw, parameters.module)
+def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Parameters) -> Mapping[str, str]:
+    files = read_descriptors(descriptors)
+    if not parameters.messages:
+        if parameters.on_path:
+            raise CompileError("on_path is for those who have the messages from here as well: add messages")
+        for file in files:
+            # The messages of betterproto2's own plugin are right for proto3 only.
+            if file.name in names and file.edition is not Edition.PROTO3:
+                raise CompileError(Mistake("without the option 'messages', only files of proto3 are taken", file.name))
+    return generate_files(files, names, parameters)

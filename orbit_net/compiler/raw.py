@@ -1,19 +1,13 @@
-"""Descriptors as protoc wrote them, byte for byte.
-
-betterproto2's messages forget which fields were set to their default, and in descriptor.proto that has a meaning: for
-example in ``[packed = false]``.
-"""
+"""Fields of serialized descriptors, read without decoding the rest, so that it stays the same byte for byte."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["SOURCE_CODE_INFO", "read_file", "submessages", "without_field"]
+__all__ = ["SOURCE_CODE_INFO", "packed_varints", "submessages", "without_field"]
 
 SOURCE_CODE_INFO = 9
 """The field of google.protobuf.FileDescriptorProto: comments, and where everything stands in the text."""
@@ -21,12 +15,13 @@ SOURCE_CODE_INFO = 9
 _VARINT, _FIXED64, _LENGTH, _FIXED32 = 0, 1, 2, 5
 
 
-def read_file(data: bytes) -> FileDescriptorProto:
-    """Return the descriptor of a file; without comments and places if one is not in UTF-8, which protoc lets pass."""
-    try:
-        return FileDescriptorProto.parse(data)
-    except UnicodeDecodeError:
-        return FileDescriptorProto.parse(without_field(data, SOURCE_CODE_INFO))
+def packed_varints(data: bytes, number: int) -> tuple[int, ...]:
+    """Return the numbers in the packed field ``number`` of a serialized message."""
+    packed, position, found = b"".join(submessages(data, number)), 0, []
+    while position < len(packed):
+        value, position = _varint(packed, position)
+        found.append(value)
+    return tuple(found)
 
 
 def submessages(data: bytes, number: int) -> Iterator[bytes]:
@@ -60,6 +55,8 @@ def _fields(data: bytes) -> Iterator[tuple[int, int, int, int]]:
         else:
             # descriptor.proto and plugin.proto have no groups, so this is no descriptor at all.
             raise ValueError(f"wire type {kind} at byte {begin}")
+        if position > len(data):
+            raise ValueError(f"truncated field at byte {begin}")
         yield number, begin, start, position
 
 

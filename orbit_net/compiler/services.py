@@ -10,32 +10,28 @@ from .errors import CompileError
 from .inputs import check_name
 from .model import modules
 from .source import source
-from .symbols import Symbols
 from .sync_stub import sync_name, sync_source
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
-    from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
-
+    from .frontend.tree import File
     from .model import Module
+    from .symbols import Symbols
 
 __all__ = ["generate_services"]
 
 
-def generate_services(
-    files: Sequence[FileDescriptorProto], wanted: Collection[str], raw: Mapping[str, bytes], name: str
-) -> dict[str, str]:
+def generate_services(files: Sequence[File], wanted: Collection[str], symbols: Symbols, name: str) -> dict[str, str]:
     """Return the text of a module called ``name`` for each package with services in ``wanted``, by its path.
 
-    ``files`` are those and all that they import, and ``raw`` has them as protoc has serialized them. Raises
-    CompileError for what cannot be called so in Python.
+    ``files`` are those and all that they import. Raises CompileError for what cannot be called so in Python.
     """
     for file in files:
         check_name(file.name)
     descriptors, sync = descriptors_name(name), sync_name(name)
-    found = modules(files, wanted, Symbols(files))
-    packages = {file.package for file in files}
+    found = modules(files, wanted, symbols)
+    packages = {file.full_name for file in files}
     _refuse_clashes(found, packages, name)
     _refuse_clashes(found, packages, descriptors)
     _refuse_clashes(found, packages, sync)
@@ -44,7 +40,7 @@ def generate_services(
         for module in found
         for of, content in (
             (name, source(module, descriptors)),
-            (descriptors, descriptors_source(module, raw)),
+            (descriptors, descriptors_source(module)),
             (sync, sync_source(module)),
         )
     }

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from .base import base_class
 from .comments import docstring
-from .layout import formatted
+from .layout import collection
 from .names import Names
 from .stub import stub_class
 
@@ -49,6 +49,6 @@ def module_text(module: Module, title: str, names: Names, defined: list[str], cl
         "",
         *names.import_lines(),
         "",
-        f"__all__ = {sorted(defined)}",
+        collection("__all__ = [", [f'"{name}"' for name in sorted(defined)], "]"),
     ]
-    return formatted("\n\n\n".join(["\n".join(head), *classes]))
+    return "\n\n\n".join(["\n".join(head), *classes]) + "\n"

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from .comments import docstring
+from .layout import call
 
 if TYPE_CHECKING:
     from .model import Method, Service
@@ -62,10 +63,10 @@ def _full_duplex(method: Method, request: str, reply: str, names: Names, manner:
     return "\n".join(
         [
             overload,
-            _signature(method, "requests: None = None", stream, names) + " ...",
+            _signature(method, "requests: None = None", stream, names, " ..."),
             "",
             overload,
-            _signature(method, f"requests: {requests}", replies, names) + " ...",
+            _signature(method, f"requests: {requests}", replies, names, " ..."),
             "",
             _signature(method, f"requests: {requests} | None = None", f"{stream} | {replies}", names),
             *_body(method, [request, reply, "requests"]),
@@ -73,16 +74,16 @@ def _full_duplex(method: Method, request: str, reply: str, names: Names, manner:
     )
 
 
-def _signature(method: Method, given: str, result: str, names: Names) -> str:
+def _signature(method: Method, given: str, result: str, names: Names, body: str = "") -> str:
     options = f"**options: {names.use('typing', 'Unpack')}[{names.use(_CLIENT, 'CallOptions')}]"
-    return f"    def {method.name}(self, {given}, {options}) -> {result}:"
+    return call(f"    def {method.name}(", ["self", given, options], f") -> {result}:{body}")
 
 
 def _body(method: Method, arguments: list[str]) -> list[str]:
     route = f'"{method.route}"'
     return [
         docstring(method.comment or f"Call ``{method.route}``.", "        "),
-        f"        return self._{method.kind}({', '.join([route, *arguments, '**options'])})",
+        call(f"        return self._{method.kind}(", [route, *arguments, "**options"], ")"),
     ]
 
 

@@ -1,96 +1,83 @@
-"""Which Python class each proto message and enum became.
+"""The Python class of each proto message and enum.
 
-betterproto2's compiler decides that: one module per proto package, nested messages flattened into their package, names
-in PascalCase. Its own naming function is used, so stubs and messages cannot disagree.
+There is one module per proto package. Nested types are flattened into it, and names are in PascalCase.
 """
 
 from __future__ import annotations
 
 import keyword
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from betterproto2_compiler.compile.naming import pythonize_class_name
-
-from .declarations import declarations, is_message
+from .casing import pascal_case
 from .errors import CompileError
-from .places import mistake
+from .frontend.locations import mistake
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
-    from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
+    from .frontend.tree import Enum, File, Message, Node
 
-    from .declarations import Declaration
+__all__ = ["POOL_MODULE", "ClassName", "Symbols", "declarations"]
 
-__all__ = ["MessageClass", "Symbols"]
-
-_MODULE_OF_MESSAGES = "message_pool"
-"""What betterproto2 writes beside the top packages."""
+POOL_MODULE = "message_pool"
+"""The module beside the top packages in which messages are registered."""
 _USED_BY_MESSAGES = "DeprecationWarning"
-"""The builtin in PascalCase that betterproto2's modules use; the others are not shadowed by any class name."""
+"""The one builtin in PascalCase that modules of messages use."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class MessageClass:
-    """A message class in the Python package that betterproto2 generated."""
+class ClassName(NamedTuple):
+    """A generated class; ``package`` is that of the proto file, empty for none."""
 
-    package: str  # of the proto file, dotted; empty for none
+    package: str
     name: str
 
 
-class Symbols:
-    """The classes of a set of files, by the full proto name of their message.
+def declarations(scope: File | Message) -> Iterator[Message | Enum]:
+    """Yield every message and enum, however nested, except the entries of maps, which become dictionaries."""
+    yield from scope.enums
+    for message in scope.messages:
+        if not message.is_map_entry:
+            yield message
+            yield from declarations(message)
+
+
+class Symbols(dict["Node", ClassName]):
+    """The classes of a set of files, by declaration.
 
     Raises CompileError if Python cannot have a package or a class by its name, or if two of them get one name.
     """
 
-    def __init__(self, files: Iterable[FileDescriptorProto]) -> None:
-        self._classes: dict[str, MessageClass] = {}
-        self._owners: dict[MessageClass, Declaration] = {}
+    def __init__(self, files: Iterable[File]) -> None:
+        owners: dict[ClassName, Node] = {}
         for file in files:
             _check_package(file)
-            for declaration in declarations(file):
-                self._add(declaration)
-
-    def _add(self, declaration: Declaration) -> None:
-        found = MessageClass(declaration.file.package, _class_name(declaration))
-        other = self._owners.setdefault(found, declaration)
-        if other is not declaration:
-            where = "" if other.file is declaration.file else f" of {other.file.name}"
-            both = f"{other.full_name}{where} and {declaration.full_name}"
-            text = f"{both} both become the Python class {found.name}; rename one"
-            raise CompileError(declaration.mistake(text))
-        # An enum takes a name, and is never what an rpc is called with.
-        if is_message(declaration.proto):
-            self._classes[f".{declaration.full_name}"] = found
-
-    def find(self, full_name: str) -> MessageClass:
-        """Return the class of a message, named as in a descriptor (``.package.Outer.Inner``)."""
-        try:
-            return self._classes[full_name]
-        except KeyError:
-            raise CompileError(f"no file defines {full_name.removeprefix('.')}") from None
+            for node in declarations(file):
+                found = self[node] = ClassName(file.full_name, _class_name(file, node))
+                other = owners.setdefault(found, node)
+                if other is not node:
+                    where = "" if other.file is file else f" of {other.file.name}"
+                    both = f"{other.full_name}{where} and {node.full_name}"
+                    raise CompileError(mistake(node, f"{both} both become the Python class {found.name}; rename one"))
 
 
-def _class_name(declaration: Declaration) -> str:
-    name = pythonize_class_name(declaration.path)
+def _class_name(file: File, node: Node) -> str:
+    name = pascal_case(node.full_name.removeprefix(file.full_name))
     if keyword.iskeyword(name) or not name.isidentifier() or name == _USED_BY_MESSAGES:
-        text = f"{declaration.full_name} cannot become a Python class called {name!r}; rename it"
-        raise CompileError(declaration.mistake(text))
+        raise CompileError(mistake(node, f"{node.full_name} cannot become a Python class called {name!r}; rename it"))
     return name
 
 
-def _check_package(file: FileDescriptorProto) -> None:
-    parts = file.package.split(".") if file.package else []
+def _check_package(file: File) -> None:
+    package = file.full_name
+    parts = package.split(".")
     for part in parts:
         if keyword.iskeyword(part):
-            text = f"Python cannot import a package called {file.package}: {part} is a keyword; rename it"
-            raise CompileError(mistake(file, None, text))
+            text = f"Python cannot import a package called {package}: {part} is a keyword; rename it"
+            raise CompileError(mistake(file, text))
         # ``__init__``, ``__main__`` and ``__pycache__`` are among them.
         if part.startswith("__"):
-            text = f"Python keeps names like {part} for itself; rename the package {file.package}"
-            raise CompileError(mistake(file, None, text))
-    if parts[:1] == [_MODULE_OF_MESSAGES]:
-        text = f"the package {file.package} would hide the module {_MODULE_OF_MESSAGES} of the messages; rename it"
-        raise CompileError(mistake(file, None, text))
+            text = f"Python keeps names like {part} for itself; rename the package {package}"
+            raise CompileError(mistake(file, text))
+    if parts[0] == POOL_MODULE:
+        text = f"the package {package} would hide the module {POOL_MODULE} of the messages; rename it"
+        raise CompileError(mistake(file, text))

@@ -6,9 +6,9 @@ import random
 from pathlib import Path
 
 import pytest
-from betterproto2_compiler.compile.naming import pythonize_class_name
 
 from orbit_net.compiler import CompileError, compile_protos
+from orbit_net.compiler.casing import pascal_case
 from orbit_net.server import Service
 from support.google_classes import Generated, compare, fill
 from support.hard_protos import Corpus, corpus
@@ -31,7 +31,7 @@ def test_right(seed: int, tmp_path: Path) -> None:
 def _check_messages(protos: Corpus, generated: Generated, chance: random.Random) -> None:
     assert protos.messages
     for package, path in protos.messages:
-        cls = getattr(generated.module(package), pythonize_class_name(path))
+        cls = getattr(generated.module(package), pascal_case(path))
         google = generated.theirs(f"{package}.{path}".removeprefix("."))
         compare(google(), cls)
         for _ in range(8):

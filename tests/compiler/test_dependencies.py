@@ -1,12 +1,14 @@
 """Which files a module of descriptors needs."""
 
-from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.compiler.dependencies import closure
+from orbit_net.compiler.frontend.descriptors import read_descriptors
 
 
 def _names(*names, files):
-    return [file.name for file in closure(names, [FileDescriptorProto(name=n, dependency=d) for n, d in files.items()])]
+    descriptors = [FileDescriptorProto(name=n, dependency=d).SerializeToString() for n, d in files.items()]
+    return [file.name for file in closure(names, read_descriptors(descriptors))]
 
 
 FILES = {"base.proto": [], "left.proto": ["base.proto"], "right.proto": ["base.proto"], "top.proto": ["left.proto"]}

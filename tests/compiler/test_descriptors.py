@@ -10,13 +10,14 @@ from types import ModuleType
 
 import pytest
 from google.protobuf.descriptor_pb2 import FieldOptions, FileDescriptorProto, FileDescriptorSet
-from grpc_tools import protoc
 
 from orbit_net.compiler import compile_protos
 
 
 def _by_protoc(files: list[str], directory: Path, out: Path) -> list[FileDescriptorProto]:
     """Return what protoc describes, without comments."""
+    from grpc_tools import protoc
+
     wellknown = Path(protoc.__file__).parent / "_proto"
     paths = [f"--proto_path={directory}", f"--proto_path={wellknown}"]
     assert protoc.main(["protoc", *paths, "--include_imports", f"--descriptor_set_out={out}", *files]) == 0
@@ -29,6 +30,7 @@ def _files(text: str) -> list[bytes]:
     return module["FILES"]
 
 
+@pytest.mark.slow
 def test_all_that_a_package_needs(load: Callable[[str], ModuleType], protos: Path, tmp_path: Path) -> None:
     """A service has the files of its package and of everything they import, each after its imports."""
     names = ["acme/shop/v1/odd.proto", "acme/shop/v1/shop.proto"]

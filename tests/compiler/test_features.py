@@ -1,17 +1,17 @@
-"""proto2, proto3 and editions: the bytes are those of google.protobuf, or the file is refused."""
+"""proto2, proto3 and editions: the bytes are those of google.protobuf."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
-from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
-from betterproto2_compiler.lib.google.protobuf.compiler import CodeGeneratorRequest
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.codec import Codec
-from orbit_net.compiler import CompileError, generate
-from orbit_net.compiler.features import pool_of
+from orbit_net.compiler import generate
 from orbit_net.errors import EncodeError
 from support.google_classes import Generated, compare, fill
 
@@ -154,60 +154,28 @@ def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:
         CODEC.encode(module.M(r36=[300]), module.M)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("text", "complaint"),
-    [
-        ('syntax = "proto2"; message M { message N { required int32 a = 1; } }', "M.N.a: required fields are not"),
-        (
-            'edition = "2023"; message M { int32 a = 1 [features.field_presence = LEGACY_REQUIRED]; }',
-            "M.a: required fields are not supported; make it optional",
-        ),
-        ('syntax = "proto2"; message M { optional group G = 1 { optional int32 a = 1; } }', "M.g: groups"),
-        ('edition = "2023"; message M { M a = 1 [features.message_encoding = DELIMITED]; }', "M.a: groups"),
-        (
-            'edition = "2023"; option features.message_encoding = DELIMITED; message M { repeated M a = 1; }',
-            "M.a: groups (message_encoding DELIMITED) are not supported; use a message field",
-        ),
-        (
-            'syntax = "proto2"; enum E { A = 0; } message M { map<int32, E> a = 1; }',
-            "M.a: values of maps cannot be of a closed enum; E is one",
-        ),
-        (
-            'syntax = "proto2"; message M { option message_set_wire_format = true; extensions 4 to max; }',
-            "M: message sets are not supported",
-        ),
-        ("message M { optional int32 a = 1; required M b = 2; }", "M.b: required fields"),
-    ],
-)
-def test_refused(gen: Gen, text: str, complaint: str) -> None:
-    """What would be encoded otherwise than google.protobuf does is refused, with file, message and field."""
-    assert gen({"dir/a.proto": text}).startswith(f"dir/a.proto: {complaint}")
-
-
-@pytest.mark.slow
-def test_refused_in_an_import(gen: Gen) -> None:
-    """So it is in a file that another one imports; descriptor.proto, which is for options, is not in the way."""
+def test_options_need_no_classes(gen: Gen, tmp_path: Path) -> None:
+    """descriptor.proto is not generated for a file that imports it only to declare an option."""
     options = 'import "google/protobuf/descriptor.proto"; extend google.protobuf.FieldOptions { string unit = 50001; }'
     assert not gen({"o.proto": f'syntax = "proto3"; {options} message M {{ int32 a = 1 [(unit) = "m"]; }}'})
+    assert not (tmp_path / "out" / "google").exists()
 
 
 def test_edition_of_the_future() -> None:
-    """An edition that google.protobuf does not know is one line."""
-    from google.protobuf.descriptor_pb2 import FileDescriptorProto as Theirs
-
-    data = Theirs(name="a.proto", syntax="editions", edition=99_999).SerializeToString()  # type: ignore[arg-type]
-    with pytest.raises(CompileError, match=r"^a\.proto: google\.protobuf cannot read it: [^\n]+$"):
-        pool_of([FileDescriptorProto(name="a.proto")], [data])
+    """A later edition is refused in one line."""
+    file = FileDescriptorProto(name="a.proto", syntax="editions", edition="EDITION_99999_TEST_ONLY")
+    assert generate(CodeGeneratorRequest(proto_file=[file], parameter="messages")).error == (
+        "orbit_net: a.proto: its edition is not supported; the latest supported one is 2024"
+    )
 
 
 @pytest.mark.parametrize("syntax", ["", "proto2", "editions"])
 def test_the_plugin_alone_refuses_them(syntax: str) -> None:
     """Beside betterproto2's own plugin nobody says to it what it does not know."""
-    file = FileDescriptorProto(name="a.proto", syntax=syntax)
+    file = FileDescriptorProto(name="a.proto", syntax=syntax, edition="EDITION_2023" if syntax == "editions" else None)
     request = CodeGeneratorRequest(file_to_generate=["a.proto"], proto_file=[file])
     assert generate(request).error == (
         "orbit_net: a.proto: without the option 'messages', only files of proto3 are taken"
     )
-    request.file_to_generate = []
+    del request.file_to_generate[:]
     assert generate(request).error == ""

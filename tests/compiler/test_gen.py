@@ -26,7 +26,6 @@ def test_committed_code_is_up_to_date(capsys: pytest.CaptureFixture[str]) -> Non
     assert _gen(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune", "--check") == 0, capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A run names the files that it changes, and the next one changes none."""
     assert _gen(protos, tmp_path) == 0
@@ -36,7 +35,6 @@ def test_second_run_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.slow
 def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """``--check`` fails with a line for each file that would change, and leaves all of them as they are."""
     assert _gen(protos, tmp_path) == 0
@@ -52,12 +50,12 @@ def test_check_writes_nothing(protos: Path, tmp_path: Path, capsys: pytest.Captu
     assert not missing.exists()
 
 
-def test_errors_of_protoc(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A file that protoc refuses ends in protoc's words and status 1, and nothing is written."""
+def test_invalid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """An invalid file ends in its error and status 1, and nothing is written."""
     broken = tmp_path / "broken.proto"
     broken.write_text('syntax = "proto3"; message M { Unknown field = 1; }', encoding="utf-8")
     assert _gen(tmp_path, tmp_path / "out") == 1
-    assert '"Unknown" is not defined' in capsys.readouterr().err
+    assert "Unknown is not defined" in capsys.readouterr().err
     assert not (tmp_path / "out").exists()
 
 
@@ -76,15 +74,13 @@ def test_file_outside_the_proto_paths(tmp_path: Path) -> None:
         compile_protos([str(tmp_path / "a.proto")], [tmp_path / "in"])
 
 
-@pytest.mark.slow
 def test_comments_that_are_not_in_utf_8(tmp_path: Path) -> None:
-    """protoc lets them pass, and so do we: such files are old, and of others. What they say is lost."""
+    """protoc lets them pass, and so do we: they are read as Latin-1."""
     text = 'syntax = "proto3"; package a;\n// café\nmessage M {}\n// é\nservice S {}'
     (tmp_path / "a.proto").write_text(text, encoding="latin-1")
-    assert "Calls the service ``a.S``." in compile_protos([str(tmp_path)])["a/services.py"]
+    assert '"""é"""' in compile_protos([str(tmp_path)])["a/services.py"]
 
 
-@pytest.mark.slow
 def test_protos_that_apis_of_google_import(tmp_path: Path) -> None:
     """They are found by the names that these APIs use, and what only compilers read is no module."""
     imports = ["api/annotations", "api/field_behavior", "longrunning/operations", "rpc/error_details", "type/latlng"]

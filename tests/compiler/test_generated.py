@@ -43,7 +43,7 @@ def test_messages_bring_no_services_of_their_own(generated: dict[str, str]) -> N
 
 def test_comments_of_google_are_left_out(generated: dict[str, str]) -> None:
     """Google's own types come along without their documentation."""
-    assert "class Timestamp(betterproto2.Message):" in generated["google/protobuf/__init__.py"]
+    assert "class Timestamp(" in generated["google/protobuf/__init__.py"]
     assert "leap" not in generated["google/protobuf/__init__.py"].lower()
 
 

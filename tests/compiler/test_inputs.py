@@ -98,18 +98,17 @@ def test_a_hidden_file(make: Make) -> None:
         find_inputs(["one", "two"], [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["with blank", "a=b", "ünï", "@here", "-x", "it's"])
 def test_names_of_folders(make: Make, folder: str) -> None:
-    """What a folder is called makes no difference to protoc."""
+    """What a folder is called makes no difference."""
     make(f"{folder}/a.proto")
     Path(folder, "a.proto").write_text('syntax = "proto3"; package a; message M {}', encoding="utf-8")
     assert "class M(" in compile_protos([folder], [])["a/__init__.py"]
 
 
 @pytest.mark.skipif(os.pathsep != ":", reason="not applicable: a folder cannot be called so there")
-def test_a_folder_that_protoc_cannot_read(make: Make) -> None:
-    """It would take the name for those of two folders."""
+def test_folder_with_the_path_separator_in_its_name(make: Make) -> None:
+    """It is one folder, although protoc would take it for two."""
     make("a:b/a.proto")
-    with pytest.raises(CompileError, match=r"a:b' *, which has a ':'; rename the folder$"):
-        compile_protos(["a:b"], [])
+    Path("a:b/a.proto").write_text('syntax = "proto3"; package a; message M {}', encoding="utf-8")
+    assert "class M(" in compile_protos(["a:b"], [])["a/__init__.py"]

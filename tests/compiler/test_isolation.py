@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from betterproto2_compiler.lib.google.protobuf import FileDescriptorProto
-from betterproto2_compiler.lib.google.protobuf.compiler import CodeGeneratorRequest
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.cli import main
 from orbit_net.compiler import CompileError, differences, generate, write
@@ -103,7 +103,6 @@ def test_pruning_stays_inside(out: Path) -> None:
     assert (out / "kept.py").read_text("utf-8") == (out / "away" / "__init__.py").read_text("utf-8") == MARK
 
 
-@pytest.mark.slow
 def test_the_command_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A package of generated code that is a link to somewhere else is a mistake with a text."""
     (tmp_path / "a.proto").write_text(PROTO, encoding="utf-8")

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, get_type_hints
 
 import betterproto2
 import pytest
-from betterproto2_compiler.compile.naming import pythonize_field_name
-from betterproto2_compiler.lib.google.protobuf import (
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
+from google.protobuf.descriptor_pb2 import (
     DescriptorProto,
     FieldDescriptorProto,
-    FieldDescriptorProtoLabel,
-    FieldDescriptorProtoType,
     FileDescriptorProto,
     MethodDescriptorProto,
     ServiceDescriptorProto,
 )
-from betterproto2_compiler.lib.google.protobuf.compiler import CodeGeneratorRequest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -27,7 +25,9 @@ from orbit_net.cli import main
 from orbit_net.client import Channel, Stub
 from orbit_net.codec import Codec
 from orbit_net.compiler import CompileError, generate
-from orbit_net.compiler.members import rename_fields
+from orbit_net.compiler.casing import snake_case
+from orbit_net.compiler.frontend.descriptors import read_descriptors
+from orbit_net.compiler.members import field_names
 from orbit_net.compiler.reserved_names import FIELDS, METHODS
 from orbit_net.server import Service
 
@@ -75,7 +75,6 @@ def test_the_names_are_those_of_the_classes() -> None:
     assert set(dir(betterproto2.Message)) <= FIELDS
 
 
-@pytest.mark.slow
 def test_rpcs_called_like_any_attribute() -> None:
     """Whatever an rpc is called, a stub and a base keep what they are made of."""
     names = sorted(name for name in METHODS if not name.startswith("__"))
@@ -91,7 +90,6 @@ def test_rpcs_called_like_any_attribute() -> None:
             assert all(getattr(made, name) is getattr(original, name) for name in _attributes(original) - {"_abc_impl"})
 
 
-@pytest.mark.slow
 def test_rpcs_with_two_underscores() -> None:
     """Names that Python has a meaning for keep one of their underscores."""
     names = [*sorted(name for name in METHODS if name.startswith("__")), "__x", "__call__", "__"]
@@ -119,10 +117,9 @@ def test_rpcs_that_become_one(names: list[str], twins: str) -> None:
     assert f"a.proto: the rpcs {twins} of a.Svc would both be called" in _rpcs(names)[1]
 
 
-@pytest.mark.slow
 def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -> None:
     """They get an underscore, and the messages do all that messages do."""
-    names = sorted(name for name in FIELDS if not name.startswith("__") and pythonize_field_name(name) == name)
+    names = sorted(name for name in FIELDS if not name.startswith("__") and snake_case(name) == name)
     fields = "\n".join(f"int32 {name} = {number};" for number, name in enumerate(names, 1))
     assert not gen(
         _proto(f"message M {{ {fields} }}\nmessage N {{ map<string, M> load = 1; oneof o {{ M parse = 2; }} }}")
@@ -136,7 +133,6 @@ def test_fields_called_like_attributes_of_messages(gen: Gen, imported: Import) -
     assert Codec().decode(Codec().encode(outer, module.N), module.N) == module.N.parse(bytes(outer)) == outer
 
 
-@pytest.mark.slow
 def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
     """They keep one of them, so that Python makes no other name of them."""
     names = ["__x", "__class__", "__init__", "__", "__Upper_case"]
@@ -151,7 +147,6 @@ def test_fields_with_two_underscores(gen: Gen, imported: Import) -> None:
 KEYWORDS = ["class", "None", "import", "lambda", "async", "def", "True", "match", "type", "int", "list", "str", "self"]
 
 
-@pytest.mark.slow
 def test_keywords_and_builtins(gen: Gen, imported: Import) -> None:
     """Fields, rpcs, oneofs and enum values called like keywords and builtins are generated."""
     fields = "\n".join(
@@ -205,7 +200,6 @@ def test_map_entries_are_no_classes(gen: Gen, imported: Import) -> None:
     assert module.Foo.parse(bytes(message)) == message
 
 
-@pytest.mark.slow
 def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
     """Line ends of other systems, quotes, backslashes and control characters do no harm."""
     text = '// One\r\n// "two" \\N \x0c \x7f """three"""\r\nmessage M {\r\n  // end"\r\n  int32 a = 1; // \\\r\n}\r\n'
@@ -245,10 +239,6 @@ def test_comments_of_any_characters(gen: Gen, imported: Import) -> None:
             "a.M: the fields Load and load_ both become load_; rename one",
         ),
         (
-            "message M { map<string, int32> foo_bar = 1; map<int32, string> foob_ar = 2; }",
-            "a.M.foob_ar: its name is too much like",
-        ),
-        (
             "enum E { option allow_alias = true; E_1 = 0; E__1 = 0; }",
             "a.E: the values E_1 and E__1 both become _1; rename one",
         ),
@@ -266,7 +256,6 @@ def test_refused(gen: Gen, text: str, complaint: str) -> None:
     assert gen(_proto(text)).startswith(f"a.proto: {complaint}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("packages", "complaint"),
     [
@@ -280,8 +269,7 @@ def test_refused(gen: Gen, text: str, complaint: str) -> None:
             ["message_pool.v1"],
             "message_pool.v1.proto: the package message_pool.v1 would hide the module message_pool",
         ),
-        (["a", "a.M"], "a.proto: a: a.M would replace what the module calls M; rename one"),
-        (["a", "a.betterproto2"], "a: a.betterproto2 would replace what the module calls betterproto2; rename one"),
+        (["a", "a.M"], "a.proto: the module a.M would replace the class M; rename one"),
         (
             ["a", "a.services.v1"],
             "the module of stubs would hide behind the package a.services; choose another module=NAME",
@@ -296,17 +284,39 @@ def test_packages_refused(gen: Gen, packages: list[str], complaint: str) -> None
     )
 
 
-@pytest.mark.slow
-def test_imports_that_become_one(gen: Gen) -> None:
-    """Two packages that a module would import under one name are refused."""
-    protos = _proto("message M {}", "z.fooBar") | _proto("message M {}", "z.foo_bar")
-    user = 'import "z.fooBar.proto"; import "z.foo_bar.proto"; message U { z.fooBar.M a = 1; z.foo_bar.M b = 2; }'
-    assert gen(protos | _proto(user, "z.user")) == (
-        "z.user: two things would be called _foo_bar__; rename one of the packages or classes"
-    )
+def test_packages_with_similar_names(gen: Gen, imported: Import) -> None:
+    """Each gets an alias of its own in a module that uses them."""
+    packages = ["z.fooBar", "z.foo_bar", "z.foo.bar"]
+    protos = {name: text for package in packages for name, text in _proto("message M {}", package).items()}
+    imports = "".join(f'import "{name}";' for name in protos)
+    fields = "".join(f"{package}.M f{number} = {number};" for number, package in enumerate(packages, 1))
+    assert not gen(protos | _proto(f"{imports} message U {{ {fields} }}", "z.user"))
+    hints = get_type_hints(imported("z.user").U, localns={})
+    assert [hints[f"f{number}"] for number in (1, 2, 3)] == [imported(package).M | None for package in packages]
 
 
-@pytest.mark.slow
+IMPORTED = ["betterproto2", "builtins", "dataclass", "datetime", "default_message_pool", "google_protobuf", "_pb"]
+IMPORTED += ["warnings", "super", "int", "dict", "list", "float"]
+USES_ALL = """import "google/protobuf/timestamp.proto";
+    message M {{ {} map<int32, google.protobuf.Timestamp> times = 101; repeated float old = 102 [deprecated = true]; }}"""
+
+
+@pytest.mark.parametrize("hidden_by", ["fields", "packages"])
+def test_imports_are_not_hidden(gen: Gen, imported: Import, hidden_by: str) -> None:
+    """Fields and subpackages may have the names of the modules and builtins that generated code uses."""
+    fields = "".join(f"int32 {name} = {number};" for number, name in enumerate(IMPORTED, 1) if hidden_by == "fields")
+    packages = [f"a.{name}" for name in IMPORTED if hidden_by == "packages"]
+    below = {name: text for package in packages for name, text in _proto("", package).items()}
+    assert not gen(_proto(USES_ALL.format(fields)) | below)
+    for package in packages:
+        imported(package)
+    cls = imported("a").M
+    message = cls(times={1: datetime(2020, 1, 1, tzinfo=UTC)})
+    assert cls.parse(bytes(message)) == message
+    with pytest.warns(DeprecationWarning, match=r"M\.old is deprecated"):
+        cls(old=[0.5])
+
+
 def test_output_that_cannot_be_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What the disk refuses is one line as well."""
     proto = tmp_path / "a.proto"
@@ -333,14 +343,12 @@ names = st.lists(
 def test_fields_of_any_names(found: list[str]) -> None:
     """Fields get names of their own, none of which has another meaning, or are refused with file and message."""
     fields = [
-        FieldDescriptorProto(
-            name=name, number=number, label=FieldDescriptorProtoLabel.OPTIONAL, type=FieldDescriptorProtoType.INT32
-        )
+        FieldDescriptorProto(name=name, number=number, type=FieldDescriptorProto.TYPE_INT32)
         for number, name in enumerate(found, 1)
     ]
     file = FileDescriptorProto(name="a.proto", package="a", message_type=[DescriptorProto(name="M", field=fields)])
     try:
-        rename_fields(file)
+        given_names = field_names(read_descriptors([file.SerializeToString()])[0].messages[0])
     except CompileError as error:
         complaint = str(error)
     else:
@@ -348,7 +356,6 @@ def test_fields_of_any_names(found: list[str]) -> None:
     if complaint:
         assert complaint.startswith("a.proto: a.M")
         return
-    given_names = [pythonize_field_name(field.name) for field in fields]
     assert len(set(given_names)) == len(found)
     assert all(name.isidentifier() and not name.startswith("__") for name in given_names)
     assert not set(given_names) & FIELDS

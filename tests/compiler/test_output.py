@@ -36,7 +36,6 @@ def _files() -> set[str]:
     return {path.as_posix() for path in Path("out").rglob("*") if path.is_file()}
 
 
-@pytest.mark.slow
 def test_files_of_others_stay(run: Run) -> None:
     """Somebody's modules, packages and data are as they were, also after ``--prune``; an __init__.py serves as ours."""
     theirs = {"out/__init__.py": "", "out/b/__init__.py": "x = 1\n", "out/b/m.py": "", "out/d/__init__.py": "y = 1\n"}
@@ -50,7 +49,6 @@ def test_files_of_others_stay(run: Run) -> None:
     assert {name: Path(name).read_text("utf-8") for name in theirs} == theirs
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--prune"], ["--check"]])
 def test_nothing_of_others_is_overwritten(run: Run, options: list[str]) -> None:
     """Where a module of somebody is in the way, there is a line for it, and nothing is written at all."""
@@ -63,7 +61,6 @@ def test_nothing_of_others_is_overwritten(run: Run, options: list[str]) -> None:
     assert theirs.read_text("utf-8") == "x = 1\n"
 
 
-@pytest.mark.slow
 def test_a_proto_that_is_gone(run: Run) -> None:
     """What it gave is named by each run, and removed by ``--prune`` with the folders that it leaves empty."""
     run()
@@ -81,7 +78,6 @@ def test_a_proto_that_is_gone(run: Run) -> None:
     assert run("--check", "--prune", packages="a") == (0, [], [])
 
 
-@pytest.mark.slow
 def test_messages_that_are_gone(run: Run) -> None:
     """A package that has only other packages left loses its messages."""
     run(packages="b b.c")
@@ -90,7 +86,6 @@ def test_messages_that_are_gone(run: Run) -> None:
     assert "class M(" not in Path("out/b/__init__.py").read_text("utf-8")
 
 
-@pytest.mark.slow
 def test_what_is_generated_below_stays(run: Run) -> None:
     """A folder inside, into which another run writes, is that run's."""
     run(packages="x", out="out/other")
@@ -101,7 +96,6 @@ def test_what_is_generated_below_stays(run: Run) -> None:
     assert inner <= _files()
 
 
-@pytest.mark.slow
 def test_half_of_a_package(run: Run) -> None:
     """A run on one of two files of a package says that the messages of the other are gone."""
     Path("protos/a1.proto").write_text('syntax = "proto3"; package a; message One {}', encoding="utf-8")

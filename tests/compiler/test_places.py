@@ -31,7 +31,6 @@ def complain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     return run
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
@@ -54,24 +53,10 @@ def test_our_own(complain: Complain, text: str, complaint: str) -> None:
     assert line.startswith(f"a.proto:{complaint}")
 
 
-@pytest.mark.slow
-def test_all_of_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """What cannot be encoded is told of every field, not of the first."""
-    text = 'syntax = "proto2";\nmessage M {\n  required int32 a = 1;\n  optional group B = 2 {}\n  required M m = 3;\n}'
-    (tmp_path / "a.proto").write_text(text, encoding="utf-8")
-    assert main(["gen", f"--out={tmp_path / 'out'}", str(tmp_path)]) == 1
-    assert capsys.readouterr().err.splitlines() == [
-        f"{tmp_path}/a.proto:3:18: M.a: required fields are not supported; make it optional",
-        f"{tmp_path}/a.proto:4:18: M.b: groups (message_encoding DELIMITED) are not supported; use a message field",
-        f"{tmp_path}/a.proto:5:14: M.m: required fields are not supported; make it optional",
-    ]
-
-
-@pytest.mark.slow
-def test_a_clash_with_what_is_imported(complain: Complain) -> None:
-    """So is a message whose name the generated module needs."""
-    assert complain(a="package a;\nmessage  Self {}") == [
-        "a.proto:3:10: a: two things would be called Self; rename one of the packages or classes"
+def test_class_named_like_a_submodule(complain: Complain) -> None:
+    """A class that the import of a module would replace is refused where it is declared."""
+    assert complain(a='package a;\nimport "b.proto";\nmessage  sub {}', b="package a.Sub;") == [
+        "a.proto:4:10: the module a.Sub would replace the class Sub; rename one"
     ]
 
 
@@ -92,7 +77,6 @@ def test_a_missing_import(complain: Complain) -> None:
     assert complain(a='import "b/c.proto";\nmessage M { b.C c = 1; map<int32, b.C> d = 2; }') == [complaint]
 
 
-@pytest.mark.slow
 def test_without_the_protos_of_google(complain: Complain, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where they are not installed, the line says what has them."""
 
@@ -104,7 +88,6 @@ def test_without_the_protos_of_google(complain: Complain, monkeypatch: pytest.Mo
     assert complain(a='import "google/type/money.proto";') == [f"a.proto:2:1: {complaint}"]
 
 
-@pytest.mark.slow
 def test_an_import_from_another_root(complain: Complain) -> None:
     """If the file is there, the option is told with which it is found."""
     protos = {"protos__acme__a": 'import "acme/b.proto"; message M { B b = 1; }', "protos__acme__b": "message B {}"}
@@ -112,7 +95,6 @@ def test_an_import_from_another_root(complain: Complain) -> None:
     assert complain(**protos) == [complaint]
 
 
-@pytest.mark.slow
 def test_a_mistake_in_an_import(complain: Complain) -> None:
     """It is told where it is, and not where it is imported, nor of what is imported from there."""
     protos = {"a": 'import "b.proto"; message M { B b = 1; }', "b": 'import "c.proto"; message B { C c = 1; }'}
@@ -121,7 +103,6 @@ def test_a_mistake_in_an_import(complain: Complain) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_a_circle_of_imports(complain: Complain) -> None:
     """It is told once."""
     [line] = complain(a='import "b.proto";', b='import "a.proto";')

@@ -8,13 +8,13 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from betterproto2_compiler.lib.google.protobuf import (
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest, CodeGeneratorResponse
+from google.protobuf.descriptor_pb2 import (
     DescriptorProto,
     FileDescriptorProto,
     MethodDescriptorProto,
     ServiceDescriptorProto,
 )
-from betterproto2_compiler.lib.google.protobuf.compiler import CodeGeneratorRequest, CodeGeneratorResponse
 
 from orbit_net.compiler import generate
 
@@ -119,7 +119,7 @@ def test_bad_parameters(parameter: str, error: str) -> None:
     """A parameter that cannot be followed is refused with its value."""
     response = _generate(_file("M", Do=".a.M"), parameter=parameter)
     assert response.error == f"orbit_net: {error}"
-    assert response.file == []
+    assert not response.file
 
 
 def test_two_rpcs_of_one_python_name() -> None:
@@ -184,10 +184,9 @@ def test_unknown_message() -> None:
 def test_only_the_files_asked_for() -> None:
     """Services of imported files are not generated; a request for nothing gives nothing."""
     response = generate(CodeGeneratorRequest(proto_file=[_file("M", Do=".a.M")]))
-    assert (response.error, response.file) == ("", [])
+    assert (response.error, list(response.file)) == ("", [])
 
 
-@pytest.mark.slow
 def test_without_a_package() -> None:
     """Services of a file without a package go to the top, with routes that have no package either."""
     file, *others = _generate(_file("M", package="", Do=".M")).file

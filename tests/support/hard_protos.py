@@ -6,8 +6,7 @@ import keyword
 import random
 from dataclasses import dataclass, field
 
-from betterproto2_compiler.compile.naming import pythonize_class_name
-
+from orbit_net.compiler.casing import pascal_case
 from orbit_net.compiler.reserved_names import FIELDS, METHODS
 
 __all__ = ["Corpus", "corpus"]
@@ -120,7 +119,7 @@ class _File:
     def _class(self, scope: set[str], prefix: str) -> str | None:
         """Take a name that is free here, and whose Python class is free in the package."""
         for name in self.chance.sample(_CLASSES, len(_CLASSES)):
-            key = (self.package, pythonize_class_name(prefix + name))
+            key = (self.package, pascal_case(prefix + name))
             if _plain(name) not in scope and key not in self.classes:
                 scope.add(_plain(name))
                 self.classes.add(key)

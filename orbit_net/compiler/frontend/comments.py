@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from .tokens import Tokens
 
-__all__ = ["Comments", "comments_before"]
+__all__ = ["Comments", "comments_before", "decode_comment"]
 
 _PIECE: Final = re.compile(r"//(?P<line>.*\n?)|/\*(?P<block>(?s:.*?))\*/[^\S\n]*\n?|\n")
 _MARGIN: Final = re.compile(r"\n[^\S\n]*\*?")
@@ -57,7 +57,11 @@ def comments_before(tokens: Tokens, index: int) -> Comments:
 
 def _text(piece: re.Match[str]) -> str:
     text = piece["line"] if piece["block"] is None else _MARGIN.sub("\n", piece["block"])
-    data = text.encode("utf-8", "surrogateescape")
+    return decode_comment(text.encode("utf-8", "surrogateescape"))
+
+
+def decode_comment(data: bytes) -> str:
+    """Return the text of a comment in UTF-8 or Latin-1."""
     try:
         return data.decode()
     except UnicodeDecodeError:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from .tree import Import
 
-__all__ = ["read_protos"]
+__all__ = ["read_files", "read_protos"]
 
 _MAX_SIZE: Final = 32 * 1_048_576
 """Bytes of one file."""
@@ -39,13 +39,18 @@ def read_protos(inputs: Inputs) -> list[bytes]:
 
     Raises :class:`CompileError` with all errors of all files.
     """
+    return list(map(serialize, read_files(inputs)))
+
+
+def read_files(inputs: Inputs) -> list[File]:
+    """Return the linked and checked files that :func:`read_protos` serializes."""
     loader = _Loader(inputs)
     for name in inputs.names:
         loader.load(name)
     mistakes = [inputs.shown(mistake) for file in loader.done.values() for mistake in _mistakes(file)]
     if mistakes:
         raise CompileError(*mistakes)
-    return list(map(serialize, loader.done.values()))
+    return list(loader.done.values())
 
 
 class _Loader:

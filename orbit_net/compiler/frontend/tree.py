@@ -22,6 +22,7 @@ __all__ = [
     "File",
     "Import",
     "Label",
+    "Location",
     "Message",
     "Method",
     "Node",
@@ -108,6 +109,16 @@ class Import(NamedTuple):
     name: str
     kind: str
     at: int
+
+
+class Location(NamedTuple):
+    """The position of a name, counted from 1 (0 if unknown), and the comments of its declaration."""
+
+    line: int = 0
+    column: int = 0
+    detached: tuple[str, ...] = ()
+    leading: str = ""
+    trailing: str = ""
 
 
 class Values(dict["Field", list[Any]]):
@@ -302,6 +313,8 @@ class File(Node):
     """It or one of its imports could not be read, so unknown names are not errors of their own."""
     serialized: bytes | None = None
     """Its descriptor, if it was read from one."""
+    locations: dict[Node, Location] = field(default_factory=dict)
+    """The source information of that descriptor."""
 
     def children(self) -> Iterator[Node]:
         """Yield the top-level declarations."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from .comments import comments_before
+from orbit_net.compiler.raw import SOURCE_CODE_INFO, without_field
+
+from .locations import comments_of
 from .tree import Edition, Node, camel_case
 from .wire import delimited, encode_values, number, varint
 
@@ -20,15 +22,18 @@ N = TypeVar("N", bound=Node)
 _VISIBILITIES: Final = {"local": 1, "export": 2}
 
 
-def serialize(file: File) -> bytes:
+def serialize(file: File, *, source_info: bool = True) -> bytes:
     """Return the descriptor. Its ``SourceCodeInfo`` has the package, and each declaration and its name."""
-    return file.serialized or _Writer(file).file()
+    if file.serialized is None:
+        return _Writer(file, source_info).file()
+    return file.serialized if source_info else without_field(file.serialized, SOURCE_CODE_INFO)
 
 
 class _Writer:
     """Each method takes a declaration and its path in ``SourceCodeInfo``, already encoded."""
 
-    def __init__(self, file: File) -> None:
+    def __init__(self, file: File, source_info: bool) -> None:
+        self._source_info = source_info
         self._file = file
         self._locations: list[bytes] = []
 
@@ -44,7 +49,7 @@ class _Writer:
             self._each(6, file.services, self._service),
             self._each(7, file.extensions, self._field),
             _options(8, file),
-            delimited(9, b"".join(self._locations)),
+            delimited(9, b"".join(self._locations)) if self._source_info else b"",
             *(number(10, index) for index, kind in enumerate(kinds) if kind == "public"),
             *(number(11, index) for index, kind in enumerate(kinds) if kind == "weak"),
             delimited(12, "proto3") if file.edition is Edition.PROTO3 else b"",
@@ -121,15 +126,12 @@ class _Writer:
 
     def _locate(self, node: Node, path: bytes) -> bool:
         """Record the position and the comments of a declaration; return whether it is written in the file."""
-        if node.span is None:
+        if node.span is None or not self._source_info:
             return False
-        first, before_trailing, last = node.span
-        location, tokens = self._location(path, first, last), self._file.tokens
-        if before_trailing >= 0:
-            _, detached, leading = comments_before(tokens, first)
-            trailing = comments_before(tokens, before_trailing + 1).trailing
-            location += b"".join(delimited(tag, text) for tag, text in ((3, leading), (4, trailing)) if text)
-            location += b"".join(delimited(6, text) for text in detached)
+        detached, leading, trailing = comments_of(node)
+        location = self._location(path, node.span[0], node.span[2])
+        location += b"".join(delimited(tag, text) for tag, text in ((3, leading), (4, trailing)) if text)
+        location += b"".join(delimited(6, text) for text in detached)
         self._locations.append(delimited(1, location))
         return True
 
