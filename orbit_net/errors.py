@@ -99,6 +99,12 @@ __all__ = [
 Detail = TypeVar("Detail")
 
 _RETRYABLE = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
+_OS_ATTRIBUTES = ("errno", "strerror", "filename", "filename2")
+
+
+def _blank(cls: type[Exception]) -> Exception:
+    """Return an exception without calling its constructor. Pickles refer to this function by name."""
+    return OSError.__new__(cls) if issubclass(cls, OSError) else Exception.__new__(cls)
 
 
 class OrbitError(Exception):
@@ -115,6 +121,13 @@ class OrbitError(Exception):
 
     def __str__(self) -> str:
         return printable(super().__str__())
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default calls the class with `args`, which hold the formatted text and not the constructor's arguments.
+        state = {**vars(self), "args": self.args}
+        if isinstance(self, OSError):
+            state |= {name: value for name in _OS_ATTRIBUTES if (value := getattr(self, name)) is not None}
+        return _blank, (type(self),), state
 
     @staticmethod
     def network(message: str) -> NetworkError:
@@ -254,6 +267,11 @@ class RpcError(GRPCError, OrbitError):
     def detail(self, kind: type[Detail]) -> Detail | None:
         """Return the first of :attr:`rich_details` that is a ``kind``, or None."""
         return next((detail for detail in self.rich_details if isinstance(detail, kind)), None)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # `unpack` may refer to a channel: the copy gets its result.
+        restore, arguments, state = super().__reduce__()
+        return restore, arguments, state | {"_rich": self.rich_details, "_unpack": None}
 
     def __str__(self) -> str:
         return f"{self.status.name}: {printable(self.message)}" if self.message else self.status.name

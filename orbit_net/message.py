@@ -33,17 +33,29 @@ bases named after them, the nine wrappers from ``WrapperBase[T]``, and ``Struct`
 
 from __future__ import annotations
 
+import copy
 import dataclasses
-from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
+from datetime import UTC
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, get_type_hints
 
 import betterproto2
+from betterproto2 import Casing, OutputFormat
 
-from orbit_net.codec import runtime
-from orbit_net.codec.fields import OPTIONS, FieldOptions
+from orbit_net.codec import times
+from orbit_net.codec.failures import ParseError
+from orbit_net.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
+from orbit_net.codec.functions import parse, serialize
+from orbit_net.codec.json_reader import from_dict, from_json
+from orbit_net.codec.json_values import write_duration, write_timestamp
+from orbit_net.codec.json_writer import to_dict
+from orbit_net.codec.pool import URL_PREFIX, find_type, register
+from orbit_net.errors import EncodeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from datetime import datetime, timedelta
+
+    from _typeshed import SupportsRead
 
 __all__ = [
     "AnyBase",
@@ -55,6 +67,7 @@ __all__ = [
     "WellKnownBase",
     "WrapperBase",
     "field",
+    "get_or_default",
 ]
 
 _T = TypeVar("_T")
@@ -111,8 +124,26 @@ def field(
     return dataclasses.field(default_factory=plain.default_factory, metadata={**plain.metadata, OPTIONS: options})
 
 
+def get_or_default(message: betterproto2.Message, name: str) -> Any:
+    """Return the value of a field or, if it is not set, its default: the declared one, or else that of its type.
+
+    A message field that is not set stays None.
+    """
+    value = getattr(message, name)
+    if value is not None:
+        return value
+    found = {one.name: one for one in fields_of(type(message))}[name]
+    if found.kind.type == "enum":
+        return next(iter(found.kind.cls)) if found.default is None else found.kind.cls(found.default)
+    zeros = {"message": None, "string": "", "bytes": b"", "bool": False, "float": 0.0, "double": 0.0}
+    return zeros.get(found.kind.type, 0) if found.default is None else found.default
+
+
 class Enum(betterproto2.Enum):
     """Base class of generated open enums: a number without a name is a value too."""
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        return type(self), (int(self),)  # by number: some versions of Python use the name, which may be missing
 
     @classmethod
     def betterproto_renamed_proto_names_to_value(cls) -> dict[str, int]:
@@ -143,6 +174,8 @@ class Message(betterproto2.Message):
 
     if TYPE_CHECKING:  # betterproto2 evaluates the annotations of all bases in the module of the generated class
         __proto_name__: ClassVar[str]
+        _orbit_net_hints: ClassVar[dict[str, type]]
+        __proto_extends__: ClassVar[str]
         __proto_pool__: ClassVar[betterproto2.MessagePool]
 
     def __init_subclass__(
@@ -151,11 +184,118 @@ class Message(betterproto2.Message):
         super().__init_subclass__(**others)
         if name:
             cls.__proto_name__ = name
+        if extends:
+            cls.__proto_extends__ = extends
         if pool is not None:
             cls.__proto_pool__ = pool
-            if not extends:
-                url = f"type.googleapis.com/{name}"
-                pool.url_to_type[url], pool.type_to_url[cls] = cls, url
+            register(pool, cls, name, extends)
+
+    @classmethod
+    def _type_hints(cls) -> dict[str, type]:
+        # betterproto2 evaluates all annotations again for each field, and in the wrong module for a subclass.
+        if "_orbit_net_hints" not in vars(cls):
+            cls._orbit_net_hints = get_type_hints(cls, None, {})
+        return cls._orbit_net_hints
+
+    def __bytes__(self) -> bytes:
+        return serialize(self)
+
+    @classmethod
+    def parse(cls, data: bytes) -> Self:
+        """Return the message that ``data`` encodes. Raises :class:`~orbit_net.errors.DecodeError`."""
+        return cast("Self", parse(cls, data))
+
+    def load(self, stream: SupportsRead[bytes], size: int | None = None) -> Self:
+        """Merge ``size`` bytes of ``stream`` into this message: all by default, or ``betterproto2.SIZE_DELIMITED``."""
+        if size == betterproto2.SIZE_DELIMITED:
+            size, _ = betterproto2.load_varint(stream)
+        data = bytearray()
+        # In pieces: a read may be short, and a damaged size must not allocate memory.
+        while len(data) != size and (piece := stream.read(65536 if size is None else min(size - len(data), 65536))):
+            data += piece
+        if size is not None and len(data) != size:
+            raise ParseError(f"{type(self).__name__}: the stream ended after {len(data)} of {size} bytes")
+        return cast("Self", parse(type(self), bytes(data), self))
+
+    def to_dict(
+        self,
+        *,
+        output_format: OutputFormat = OutputFormat.PROTO_JSON,
+        casing: Casing = Casing.CAMEL,
+        include_default_values: bool = False,
+    ) -> dict[str, Any]:
+        """Return the ProtoJSON form as Python values. Raises :class:`~orbit_net.errors.EncodeError`.
+
+        Args:
+            output_format: ``PYTHON`` leaves the values as they are in the message, which is not JSON.
+            casing: ``CAMEL`` uses the JSON names of the fields, ``SNAKE`` their Python names.
+            include_default_values: Also write fields with their default value, and ``None`` for those not set.
+        """
+        if output_format == OutputFormat.PYTHON:
+            return super().to_dict(
+                output_format=output_format, casing=casing, include_default_values=include_default_values
+            )
+        return cast("dict[str, Any]", to_dict(self, casing, defaults=include_default_values))
+
+    @classmethod
+    def from_dict(cls, value: Any, *, ignore_unknown_fields: bool = False) -> Self:
+        """Return the message of ProtoJSON given as Python values. Raises :class:`~orbit_net.errors.DecodeError`."""
+        return cast("Self", from_dict(cls, value, ignore_unknown=ignore_unknown_fields))
+
+    @classmethod
+    def from_json(cls, value: str | bytes, *, ignore_unknown_fields: bool = False) -> Self:
+        """Return the message of a ProtoJSON text. Raises :class:`~orbit_net.errors.DecodeError`."""
+        return cast("Self", from_json(cls, value, ignore_unknown=ignore_unknown_fields))
+
+    def __copy__(self, _: Any = None) -> Self:
+        twin = object.__new__(type(self))
+        vars(twin).update(vars(self))
+        return twin
+
+    def __deepcopy__(self, memo: Any = None) -> Self:
+        memo = {} if memo is None else memo
+        twin = memo[id(self)] = object.__new__(type(self))
+        vars(twin).update({name: copy.deepcopy(value, memo) for name, value in vars(self).items()})
+        return twin
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The wire format still loads after the proto has changed. A message under construction may not have one yet.
+        try:
+            data = bytes(self)
+        except EncodeError:
+            return type(self), (), vars(self)
+        encoded = {"_unknown_fields", *(one.name for one in fields_of(type(self)))}
+        return type(self).parse, (data,), {name: one for name, one in vars(self).items() if name not in encoded} or None
+
+    # betterproto2's versions of the following compare each field with its default, which an array cannot answer.
+
+    def __eq__(self, other: object) -> bool:
+        if type(self) is not type(other):
+            return NotImplemented
+        pairs = ((_plain(self, one.name), _plain(other, one.name)) for one in fields_of(type(self)))
+        return all(mine == theirs or (mine != mine and theirs != theirs) for mine, theirs in pairs)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __bool__(self) -> bool:
+        return any(_is_set(self, one.name) for one in fields_of(type(self)))
+
+    def __repr__(self) -> str:
+        names = [one.name for one in fields_of(type(self)) if _is_set(self, one.name)]
+        return f"{type(self).__name__}({', '.join(f'{name}={getattr(self, name)!r}' for name in names)})"
+
+    def is_set(self, name: str) -> bool:
+        """Return whether the field ``name`` differs from its value in a new message."""
+        return _is_set(self, name)
+
+
+def _plain(message: object, name: str) -> Any:
+    value = getattr(message, name)
+    return value.tolist() if hasattr(value, "__array__") and hasattr(value, "tolist") else value
+
+
+def _is_set(message: Any, name: str) -> bool:
+    return bool(_plain(message, name) != message.__dataclass_fields__[name].default_factory())
 
 
 class WellKnownBase(Message):
@@ -196,12 +336,12 @@ class TimestampBase(WellKnownBase):
     def from_wrapped(cls, wrapped: datetime) -> Self:
         """Return the Timestamp of a datetime that has a time zone."""
         message = cls()
-        message.seconds, message.nanos = runtime.timestamp_parts(wrapped)
+        message.seconds, message.nanos = times.timestamp_parts(wrapped)
         return message
 
     def to_wrapped(self) -> datetime:
         """Return the datetime, in UTC."""
-        return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(0, self.seconds, self.nanos // 1000)
+        return cast("datetime", _in_range(times.timestamp_value(self.seconds, self.nanos)))
 
     @classmethod
     def from_datetime(cls, dt: datetime) -> Self:
@@ -211,6 +351,11 @@ class TimestampBase(WellKnownBase):
     def to_datetime(self) -> datetime:
         """Return the datetime, in UTC."""
         return self.to_wrapped()
+
+    @staticmethod
+    def timestamp_to_json(dt: datetime) -> str:
+        """Return a datetime as RFC 3339, in UTC. One without a time zone is taken to be in UTC."""
+        return write_timestamp(*times.timestamp_parts(dt if dt.tzinfo else dt.replace(tzinfo=UTC)))
 
 
 class DurationBase(WellKnownBase):
@@ -224,12 +369,12 @@ class DurationBase(WellKnownBase):
     def from_wrapped(cls, wrapped: timedelta) -> Self:
         """Return the Duration of a timedelta."""
         message = cls()
-        message.seconds, message.nanos = runtime.duration_parts(wrapped)
+        message.seconds, message.nanos = times.duration_parts(wrapped)
         return message
 
     def to_wrapped(self) -> timedelta:
         """Return the timedelta."""
-        return runtime.span(self)
+        return cast("timedelta", _in_range(times.duration_value(self.seconds, self.nanos)))
 
     @classmethod
     def from_timedelta(cls, delta: timedelta) -> Self:
@@ -239,6 +384,17 @@ class DurationBase(WellKnownBase):
     def to_timedelta(self) -> timedelta:
         """Return the timedelta."""
         return self.to_wrapped()
+
+    @staticmethod
+    def delta_to_json(delta: timedelta) -> str:
+        """Return a timedelta as seconds with the suffix ``s``."""
+        return write_duration(*times.duration_parts(delta))
+
+
+def _in_range(value: object) -> object:
+    if isinstance(value, times.InvalidTime):
+        raise ParseError(*value.error().args)
+    return value
 
 
 class AnyBase(Message):
@@ -251,12 +407,23 @@ class AnyBase(Message):
     @classmethod
     def pack(cls, message: betterproto2.Message, message_pool: betterproto2.MessagePool | None = None) -> Self:
         """Return an Any that holds ``message``."""
+        urls, kind = (message_pool or cls.__proto_pool__).type_to_url, type(message)
+        name = getattr(kind, "__proto_name__", None)
         packed = cls()
-        packed.type_url, packed.value = (message_pool or cls.__proto_pool__).type_to_url[type(message)], bytes(message)
+        packed.type_url = urls[kind] if kind in urls or name is None else URL_PREFIX + name
+        # Classes generated earlier have betterproto2's `bytes`, which changes some values.
+        packed.value = serialize(message) if is_compilable(kind) else bytes(message)
         return packed
 
     def unpack(self, message_pool: betterproto2.MessagePool | None = None) -> betterproto2.Message | None:
         """Return the message inside, or None if the Any is empty."""
         if not self.type_url:
             return None
-        return (message_pool or self.__proto_pool__).url_to_type[self.type_url].parse(self.value)
+        kind = find_type(type(self), self.type_url, message_pool)
+        return cast("betterproto2.Message", parse(kind, self.value) if is_compilable(kind) else kind.parse(self.value))
+
+    def to_dict(self, **options: Any) -> dict[str, Any]:
+        """Return the ProtoJSON form: the message inside, and its type URL under ``@type``."""
+        if options.get("output_format") == OutputFormat.PYTHON and (inside := self.unpack()) is not None:
+            return {"@type": self.type_url, **inside.to_dict(**options)}
+        return super().to_dict(**options)

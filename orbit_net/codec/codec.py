@@ -63,18 +63,15 @@ class MessageCodec:
 class Codec:
     """Protobuf for betterproto2's classes by functions compiled for each; other classes by their own methods.
 
-    The first message of a class costs some milliseconds; the class keeps what was compiled for it. Encoding gives the
-    bytes that ``bytes(message)`` gives, and decoding the object that ``parse`` gives, but where betterproto2 departs
-    from the specification of protobuf: fields are written in the order of their numbers; repeated numbers are packed or
-    not, and enums open or closed, as ``orbit-net gen`` has found in the proto; -0.0 is written; both parts of a
-    negative Duration are negative, one whose parts are out of range or differ in sign is refused, and what is finer
-    than a microsecond is cut off, not rounded; the parts of a nested message or a oneof's message that comes in pieces
-    are merged; a later member of a oneof clears the earlier; numbers wrap to the width of their type; fields with
-    another wire type than theirs are kept as unknown; groups are skipped. A Python value that does not fit its field,
-    or a second member of a oneof, is refused by :class:`EncodeError` with the path of the field, a message of another
-    class by :class:`MessageTypeError`, and input that is not protobuf by :class:`DecodeError` with the offset in bytes
-    and the path. A hundred messages may be nested, groups and map entries included, as in google's parsers. What a
-    datetime, a timedelta or a plain value cannot hold is lost, or refused if it is out of their range.
+    The first message of a class costs some milliseconds; the class keeps what was compiled for it. Messages from
+    ``orbit-net gen`` use the same functions for ``bytes(message)`` and ``parse``. Where betterproto2's own methods
+    depart from the specification of protobuf, the codec follows the specification.
+
+    A Python value that does not fit its field, a missing required field or a second member of a oneof raises
+    :class:`EncodeError` with the path of the field, a message of another class :class:`MessageTypeError`, and invalid
+    input :class:`DecodeError` with the offset in bytes and the path. A hundred messages may be nested, groups and map
+    entries included, as in google's parsers. Timestamps and Durations keep their nanoseconds; one that is out of range
+    can be forwarded, and raises :class:`DecodeError` where it is used.
 
     ``max_elements`` bounds what one message may cost, since time goes by elements and not by bytes: 4 MiB, the default
     limit of a received message, hold 2 million empty messages, or 5 seconds. An element is a field, wherever it is

@@ -12,7 +12,7 @@ from orbit_net.codec.fields import fields_of
 from orbit_net.codec.source import Source
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
 
     from betterproto2 import Message
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     Encode = Callable[[Any], bytes]
     Decode = Callable[..., Any]
 
-__all__ = ["counting_decoder_of", "decoder_of", "encoder_of", "source_of"]
+__all__ = ["compile_function", "counting_decoder_of", "decoder_of", "encoder_of", "source_of", "variant_of"]
 
 _RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {
     "new": object.__new__,
@@ -32,44 +32,51 @@ _RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {
 
 def encoder_of(cls: type[Message]) -> Encode:
     """Return ``encode(message) -> bytes`` of ``cls``, compiling it if it is the first time."""
-    return _kept(cls, "_orbit_net_encode") or _make_encoder(cls)
+    return variant_of(cls, _make_encoder, None)
 
 
 def decoder_of(cls: type[Message]) -> Decode:
     """Return the decoder of ``cls``, compiling it if it is the first time; see :func:`write_decoder`."""
-    return _kept(cls, "_orbit_net_decode") or _make_decoder(cls)
+    return variant_of(cls, _make_decoder, (False, False))
 
 
 def counting_decoder_of(cls: type[Message]) -> Decode:
     """Return a decoder of ``cls`` that takes each field from its budget."""
-    return _kept(cls, "_orbit_net_count") or _make_decoder(cls, counted=True)
+    return variant_of(cls, _make_decoder, (True, False))
 
 
-def _kept(cls: type[Message], name: str) -> Callable[..., Any] | None:
-    """Return a function that was compiled for this class, and not for one it inherits from.
+def variant_of(cls: Any, make: Callable[[Any, Any], Callable[..., Any]], options: Hashable) -> Callable[..., Any]:
+    """Return ``make(cls, options)``, which is called once for this class; a subclass gets a function of its own.
 
     The class itself keeps it: the function refers to the class, so a table, also one with weak keys, would keep both.
     """
-    found: staticmethod[..., Any] | None = vars(cls).get(name)
-    return None if found is None else found.__func__
+    kept: dict[Any, Callable[..., Any]] | None = cls.__dict__.get("_orbit_net_functions")
+    if kept is None:
+        kept = cls._orbit_net_functions = {}
+    function = kept.get((make, options))
+    if function is None:
+        function = kept[make, options] = make(cls, options)
+    return function
 
 
-def _keep(cls: type[Message], name: str, function: Callable[..., Any]) -> None:
-    setattr(cls, name, staticmethod(function))
-
-
-def _make_encoder(cls: type[Message]) -> Encode:
+def _make_encoder(cls: type[Message], _: None) -> Encode:
     fields = fields_of(cls)
-    function = _compile(cls, _encoder_source(fields), fields, "encode", encoder_of)
-    _keep(cls, "_orbit_net_encode", function)
-    return function
+    encode = compile_function(cls, _encoder_source(fields), "encode")
+    for field in fields:
+        if field.kind.type == "message":
+            _bind_later(encode, f"encode_{field.number}", field.kind.cls, _make_encoder, None)
+    return encode
 
 
-def _make_decoder(cls: type[Message], *, counted: bool = False) -> Decode:
-    fields, nested = fields_of(cls), counting_decoder_of if counted else decoder_of
-    function = _compile(cls, _decoder_source(cls, fields, counted=counted), fields, "decode", nested)
-    _keep(cls, "_orbit_net_count" if counted else "_orbit_net_decode", function)
-    return function
+def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
+    fields, (counted, group) = fields_of(cls), options
+    decode = compile_function(cls, _decoder_source(cls, fields, counted=counted, group=group), "decode")
+    for field in fields:
+        if field.kind.type == "message":
+            _bind_later(
+                decode, f"decode_{field.number}", field.kind.cls, _make_decoder, (counted, field.kind.delimited)
+            )
+    return decode
 
 
 def source_of(cls: type[Message]) -> str:
@@ -84,33 +91,30 @@ def _encoder_source(fields: list[Field]) -> Source:
     return source
 
 
-def _decoder_source(cls: type[Message], fields: list[Field], *, counted: bool = False) -> Source:
+def _decoder_source(cls: type[Message], fields: list[Field], *, counted: bool = False, group: bool = False) -> Source:
     source = Source()
-    write_decoder(source, fields, cls, counted=counted)
+    write_decoder(source, fields, cls, counted=counted, group=group)
     return source
 
 
-def _compile(
-    cls: type[Message], source: Source, fields: list[Field], name: str, nested: Callable[[Any], Callable[..., Any]]
-) -> Callable[..., Any]:
+def compile_function(cls: type[Message], source: Source, name: str) -> Callable[..., Any]:
+    """Return the function ``name`` that ``source`` defines for ``cls``."""
     # One for each function: _bind_later replaces names in it, and labels are the field numbers of this class.
     namespace: dict[str, Any] = {**_RUNTIME, **source.constants}
-    for field in fields:
-        if field.kind.type == "message":
-            _bind_later(namespace, f"{name}_{field.number}", field.kind.cls, nested)
     exec(compile(str(source), f"<{name} {cls.__module__}.{cls.__qualname__}>", "exec"), namespace)
     function: Callable[..., Any] = namespace[name]
     return function
 
 
-def _bind_later(namespace: dict[str, Any], name: str, cls: Any, nested: Callable[[Any], Callable[..., Any]]) -> None:
-    """Put a function under ``name`` that compiles the nested class when it is first called, and takes its place.
+def _bind_later(caller: Any, name: str, cls: Any, make: Callable[..., Any], options: Hashable) -> None:
+    """Give ``caller`` a global ``name`` that compiles the nested class when it is first called, and takes its place.
 
     So a message class costs nothing until a message of it comes, and classes may contain each other.
     """
+    namespace = caller.__globals__
 
     def first(*arguments: Any) -> Any:
-        function = namespace[name] = nested(cls)
+        function = namespace[name] = variant_of(cls, make, options)
         return function(*arguments)
 
     namespace[name] = first

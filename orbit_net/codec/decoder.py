@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from betterproto2 import Message
 
-from orbit_net.codec.fields import FIXED, VARINT
+from orbit_net.codec.fields import FIXED, VARINT, is_compilable
 from orbit_net.codec.runtime import FIELDS_AN_ELEMENT, Members, write
 
 if TYPE_CHECKING:
@@ -20,30 +20,33 @@ if TYPE_CHECKING:
     from orbit_net.codec.fields import Field, Kind
     from orbit_net.codec.source import Source
 
-__all__ = ["write_decoder"]
+__all__ = ["default_of", "is_plain", "write_decoder"]
 
 _LEAF: Final = 4
 """Tags that are compared one after the other; more of them are searched by halves."""
 
 
-def write_decoder(source: Source, fields: list[Field], cls: type[Message], *, counted: bool) -> None:
+def write_decoder(
+    source: Source, fields: list[Field], cls: type[Message], *, counted: bool, group: bool = False
+) -> None:
     """Add ``def decode(data, position, end, depth, state, message=None)``, which returns a message.
 
     With ``message``, what is read is merged into it. ``state`` is a list: how many elements may still come, then the
     messages that :func:`~orbit_net.codec.runtime.finish` must see. ``counted`` says whether elements are counted.
+    The decoder of a ``group`` also takes its end tag, ``last``, and returns the message and the position after it.
     """
     for field in fields:
         if field.key is not None:
             _write_entry(source, field, field.key, counted=counted)
-    with source.block("def decode(data, position, end, depth, state, message=None):"):
+    with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
         with source.block("if not depth:"):
             source.line("raise Broken")
         with source.block("if message is None:"):
             if counted and len(fields) >= FIELDS_AN_ELEMENT:
                 source.line(f"state[0] -= {len(fields) // FIELDS_AN_ELEMENT}")
-            source.line("message = new(Message)" if _is_plain(cls) else "message = Message()")
+            source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
             for field in fields:
-                source.line(f"{_local(field)} = {_default(source, field)}")
+                source.line(f"{_local(field)} = {default_of(source, field)}")
             source.line("unknown = None")
         with source.block("else:"):
             for field in fields:
@@ -55,22 +58,28 @@ def write_decoder(source: Source, fields: list[Field], cls: type[Message], *, co
         cases: dict[int, Callable[[], None]] = {}
         for field in fields:
             _add_cases(source, cases, field, fields, counted=counted)
-        _loop(source, cases, counted=counted, keep=True)
+        _loop(source, cases, counted=counted, keep=True, group=group)
         for field in fields:
             source.line(f"message.{field.name} = {_local(field)}")
         with source.block("if unknown is None:"):
             source.line("message._unknown_fields = b''")
         with source.block("elif unknown.__class__ is list:"):
             source.line("message._unknown_fields = b''.join(unknown)")
-        source.line("return message")
+        if missing := " or ".join(f"{_local(field)} is None" for field in fields if field.required):
+            # A later piece of the message may still bring the field: the whole is checked at the end.
+            with source.block(f"if {missing}:"):
+                source.line("state.append(None)")
+        source.line("return message, position" if group else "return message")
 
 
-def _is_plain(cls: type[Message]) -> bool:
+def is_plain(cls: type[Message]) -> bool:
     """Whether a message may be made without calling the class: nobody would notice."""
-    return cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
+    return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
 
 
-def _loop(source: Source, cases: dict[int, Callable[[], None]], *, counted: bool, keep: bool) -> None:
+def _loop(
+    source: Source, cases: dict[int, Callable[[], None]], *, counted: bool, keep: bool, group: bool = False
+) -> None:
     with source.block("while position < end:"):
         if counted:
             source.line("state[0] -= 1")
@@ -80,8 +89,11 @@ def _loop(source: Source, cases: dict[int, Callable[[], None]], *, counted: bool
         with source.block("if tag > 127:"):
             # One byte is enough for field numbers up to 15; only the others pay for a call.
             source.line("tag, position = prefix(data, start)")
+        if group:
+            with source.block("if tag == last and position <= end:"):
+                source.line("break")
         _search(source, sorted(cases.items()), keep=keep)
-    with source.block("if position != end:"):
+    with source.block("else:" if group else "if position != end:"):
         source.line("raise Broken")
 
 
@@ -123,7 +135,8 @@ def _local(field: Field) -> str:
     return f"field_{field.number}"
 
 
-def _default(source: Source, field: Field) -> str:
+def default_of(source: Source, field: Field) -> str:
+    """Return the expression for the value of a field that is not set."""
     if field.key is not None:
         return "{}"
     if field.repeated:
@@ -149,7 +162,11 @@ def _add_cases(
             _stop(source)
             source.line(f"key, value = entry_{label}(data, position, stop, depth - 1, state)")
             # A key that comes again replaces the value, without a merge: the last one counts (protobuf, "Maps").
-            source.lines(f"{local}[key] = value", "position = stop")
+            source.line("position = stop")
+            if kind.closed:
+                _sort_out(source, kind, label, lambda: source.line(f"{local}[key] = value"))
+            else:
+                source.line(f"{local}[key] = value")
 
         cases[field.tag(2)] = entry
     elif field.repeated:
@@ -215,10 +232,13 @@ def _read(source: Source, kind: Kind, label: str, before: str, *, target: str = 
         letter, size = FIXED[kind.type]
         unpack = source.constant(f"unpack_{label}", Struct("<" + letter).unpack_from)
         source.lines(f"({target},) = {unpack}(data, position)", f"position += {size}")
+    elif kind.delimited:
+        _read_message(source, kind, label, before, target)
     else:
         _stop(source)
         if kind.type == "string":
-            source.line(f"{target} = data[position:stop].decode()")
+            errors = "" if kind.verify_utf8 else "'utf-8', 'surrogateescape'"
+            source.line(f"{target} = data[position:stop].decode({errors})")
         elif kind.type == "bytes":
             source.line(f"{target} = data[position:stop]")
         else:
@@ -228,21 +248,19 @@ def _read(source: Source, kind: Kind, label: str, before: str, *, target: str = 
 
 def _read_message(source: Source, kind: Kind, label: str, before: str, target: str) -> None:
     source.constant(f"Message_{label}", kind.cls)
-    call = f"decode_{label}(data, position, stop, depth - 1, state"
-    if not kind.wrapper:
-        source.line(f"{target} = {call})" if before == "None" else f"{target} = {call}, {before})")
-        return
-    if before != "None":
+    if kind.wrapper and before != "None":
         again = f"(*{kind.native}_parts({before}))" if kind.native else f".from_wrapped({before})"
-        call += f", {before} if {before} is None else Message_{label}{again}"
-    if kind.native:
-        source.line(f"{target} = {_UNWRAP[kind.native]}({call}))")
+        before = f"{before} if {before} is None else Message_{label}{again}"
+    if kind.delimited:
+        last = int(label) << 3 | 4
+        source.line(f"{target}, position = decode_{label}(data, position, end, depth - 1, state, {before}, {last})")
     else:
-        source.line(f"{target} = {call}).to_wrapped()")
-
-
-_UNWRAP = {"timestamp": "moment", "duration": "span"}
-"""What makes a Python value of a message that has one of its own."""
+        merged = "" if before == "None" else f", {before}"
+        source.line(f"{target} = decode_{label}(data, position, stop, depth - 1, state{merged})")
+    if kind.native:
+        source.line(f"{target} = {kind.native}_value({target}.seconds, {target}.nanos)")
+    elif kind.wrapper:
+        source.line(f"{target} = {target}.to_wrapped()")
 
 
 _FOLD = {

@@ -65,6 +65,9 @@ def _single(source: Source, field: Field, flag: str | None) -> None:
                     source.line("raise Broken")
                 source.line(f"{flag} = True")
             _value(source, kind, label, field.tag())
+        if field.required:
+            with source.block("else:"):
+                source.line("raise Broken")
     elif kind.type in FIXED:
         # Compared as bytes: the zero that is not written is the positive one.
         source.line(f"data = {_packer(source, kind, label)}(value)")
@@ -88,6 +91,7 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
                 source.line("raise Broken")
         if kind.type in ("sint32", "sint64"):
             # ZigZag: 0, -1, 1, -2 become 0, 1, 2, 3, so that small negative numbers are short.
+            source.line("if value.__class__ is not int: value = index(value)")
             source.line("value = value << 1 if value >= 0 else ~(value << 1)")
         with source.block("if 0 <= value < 128:"):
             source.line(f"parts.append({source.constant(f'SHORT_{label}', lengths(tag))}[value])")
@@ -95,6 +99,10 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
             source.line(f"parts += ({prefix}, {_WRITERS[kind.type]}(value))")
     elif kind.type in FIXED:
         source.line(f"parts += ({prefix}, {_packer(source, kind, label)}(value))")
+    elif kind.delimited:
+        _bytes_of(source, kind, label)
+        # The end of a group has wire type 4, its start 3.
+        source.line(f"parts += ({prefix}, value, {write(tag + 1)!r})")
     else:
         _bytes_of(source, kind, label)
         source.line("size = len(value)")
@@ -108,7 +116,9 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
 def _bytes_of(source: Source, kind: Kind, label: str) -> None:
     """Turn ``value`` into the bytes behind its length."""
     if kind.type == "string":
-        source.line("value = value.encode()")
+        source.line(
+            "value = value.encode()" if kind.verify_utf8 else "value = value.encode('utf-8', 'surrogateescape')"
+        )
     elif kind.type == "bytes":
         with source.block("if value.__class__ is not bytes:"):
             source.line("value = octets(value)")
@@ -135,9 +145,9 @@ def _packer(source: Source, kind: Kind, label: str) -> str:
 
 def _repeated(source: Source, field: Field) -> None:
     kind, label = field.kind, str(field.number)
+    with source.block("if value.__class__ is not list:"):
+        source.line("value = sequence(value)")
     with source.block("if value:"):
-        with source.block("if value.__class__ is not list:"):
-            source.line("value = sequence(value)")
         if not field.packed:
             with source.block("for value in value:"):
                 _value(source, kind, label, field.tag())
@@ -157,7 +167,7 @@ def _pack_varints(source: Source, kind: Kind, label: str) -> None:
         with source.block(f"if not {_members(source, kind, label)}.keys() >= set(value):"):
             source.line("raise Broken")
     if kind.type in ("sint32", "sint64"):
-        source.line("value = [one << 1 if one >= 0 else ~(one << 1) for one in value]")
+        source.line("value = [one << 1 if one >= 0 else ~(one << 1) for one in map(index, value)]")
     with source.block("try:"):
         # bytes() makes varints of a whole list when all are below 128. It refuses negative numbers and those above 255;
         # the byte that stands for such a list then is not ASCII, which leads the same way as 128 to 255 do.

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import math
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from orbit_net.codec.fields import FIXED, VARINT, fields_of
-from orbit_net.codec.runtime import LONGEST, Broken, moment, prefix, sequence, skip, span, varints
+from orbit_net.codec.fields import FIXED, LARGEST_FLOAT, RANGES, VARINT, fields_of
+from orbit_net.codec.runtime import Broken, boolean, prefix, sequence, skip, varints, write
+from orbit_net.codec.times import LONGEST, InvalidTime
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -112,6 +113,11 @@ class _Walk:
 
     def _value(self, position: int, tag: int, end: int, field: Field | None, depth: int, path: str) -> None:
         """Look into the value of a known field that lies whole before ``end``."""
+        if field is not None and field.kind.delimited:
+            if tag & 7 == 3:
+                stop = self._after(position, end, tag, depth, path) - len(write(tag + 1))
+                self.message(position, stop, field.kind.cls, depth - 1, path)
+            return
         # Numbers of all other wire types are right once they are whole, which _tags() finds out next.
         if field is None or tag & 7 != 2:
             return
@@ -154,49 +160,16 @@ class _Walk:
             raise _Fault("a packed varint is longer than ten bytes or cut off", start, path) from None
 
     def _delimited(self, start: int, stop: int, kind: Kind, depth: int, path: str) -> None:
-        if kind.type == "string":
+        if kind.type == "string" and kind.verify_utf8:
             try:
                 self._data[start:stop].decode()
             except UnicodeDecodeError as error:
                 raise _Fault(f"no UTF-8: {error.reason}", start + error.start, path) from None
         elif kind.type == "message":
             self.message(start, stop, kind.cls, depth, path)
-            if kind.wrapper:
-                self._unwrap(start, stop, kind, path)
-
-    def _unwrap(self, start: int, stop: int, kind: Kind, path: str) -> None:
-        from orbit_net.codec.compilation import decoder_of  # noqa: PLC0415 - the compiler never needs this module
-
-        try:
-            message = decoder_of(kind.cls)(self._data, start, stop, 2, [len(self._data)])
-            if kind.native == "timestamp":
-                moment(message)
-            elif kind.native == "duration":
-                span(message)
-            else:
-                message.to_wrapped()
-        except Exception as error:  # noqa: BLE001 - whatever the class says about the value
-            raise _Fault(f"no Python value for this {kind.cls.__name__}: {error}", start, path) from None
 
 
 # --- messages --------------------------------------------------------------------------------------
-
-
-_RANGES: Final = {
-    "int32": (-(2**31), 2**31 - 1),
-    "sint32": (-(2**31), 2**31 - 1),
-    "sfixed32": (-(2**31), 2**31 - 1),
-    "enum": (-(2**31), 2**31 - 1),
-    "int64": (-(2**63), 2**63 - 1),
-    "sint64": (-(2**63), 2**63 - 1),
-    "sfixed64": (-(2**63), 2**63 - 1),
-    "uint32": (0, 2**32 - 1),
-    "fixed32": (0, 2**32 - 1),
-    "uint64": (0, 2**64 - 1),
-    "fixed64": (0, 2**64 - 1),
-}
-_LARGEST_FLOAT: Final = 3.4028235677973366e38
-"""Above this, no rounding leads to a number of 32 bits."""
 
 
 def explain_message(message: Any, depth: int) -> tuple[str, str] | None:
@@ -225,13 +198,13 @@ def _check_message(message: Any, cls: Any, depth: int, path: str) -> None:
             _check_map(value, field, field.key, depth, where)
         elif field.repeated:
             _check_list(value, field.kind, depth, where)
+        elif field.required and value is None:
+            raise _Fault("the required field is not set", 0, where)
         elif not (field.presence and value is None):
             _check_value(value, field.kind, depth, where)
 
 
 def _check_list(values: Any, kind: Kind, depth: int, path: str) -> None:
-    if not values:
-        return
     try:
         found = sequence(values)
     except Broken:
@@ -241,7 +214,7 @@ def _check_list(values: Any, kind: Kind, depth: int, path: str) -> None:
 
 
 def _check_map(values: Mapping[Any, Any], field: Field, key: Kind, depth: int, path: str) -> None:
-    if not values:
+    if not hasattr(values, "shape") and not values:
         return
     if not hasattr(values, "items"):
         raise _wrong("a mapping", values, path)
@@ -254,15 +227,17 @@ def _check_value(value: Any, kind: Kind, depth: int, path: str) -> None:
     if kind.type == "message":
         _check_nested(value, kind, depth, path)
     elif kind.type == "string":
-        _check_string(value, path)
+        _check_string(value, kind, path)
     elif kind.type == "bytes":
         if not isinstance(value, (bytes, bytearray, memoryview)):
             raise _wrong("bytes", value, path)
     elif kind.type in ("float", "double"):
         _check_float(value, kind, path)
     elif kind.type == "bool":
-        if not (isinstance(value, int) and value in (0, 1)):
-            raise _wrong("a bool", value, path)
+        try:
+            boolean(value)
+        except Broken:
+            raise _wrong("a bool", value, path) from None
     else:
         assert kind.type in VARINT or kind.type in FIXED
         _check_integer(value, kind, path)
@@ -282,6 +257,8 @@ def _check_nested(value: Any, kind: Kind, depth: int, path: str) -> None:
 
 
 def _check_native(value: Any, kind: Kind, path: str) -> None:
+    if isinstance(value, InvalidTime) and value.kind.lower() == kind.native:
+        return
     if kind.native == "duration":
         if not isinstance(value, timedelta):
             raise _wrong("a timedelta", value, path)
@@ -294,31 +271,33 @@ def _check_native(value: Any, kind: Kind, path: str) -> None:
         raise _Fault(f"the datetime {value} has no time zone", 0, path)
 
 
-def _check_string(value: Any, path: str) -> None:
+def _check_string(value: Any, kind: Kind, path: str) -> None:
     if not isinstance(value, str):
         raise _wrong("a str", value, path)
     try:
-        value.encode()
+        value.encode("utf-8", "strict" if kind.verify_utf8 else "surrogateescape")
     except UnicodeEncodeError as error:
         raise _Fault(f"the string has no UTF-8: {error.reason} at character {error.start}", 0, path) from None
 
 
 def _check_float(value: Any, kind: Kind, path: str) -> None:
-    if not hasattr(value, "__float__"):
+    if not hasattr(value, "__float__") or getattr(value, "ndim", 0) > 0:
         raise _wrong(f"a {kind.type}", value, path)
     try:
         number = float(value)
+    except (TypeError, ValueError):
+        raise _wrong(f"a {kind.type}", value, path) from None
     except OverflowError:
         raise _Fault(f"{value!r:.80} is too large for a {kind.type}", 0, path) from None
-    if kind.type == "float" and math.isfinite(number) and abs(number) >= _LARGEST_FLOAT:
+    if kind.type == "float" and math.isfinite(number) and abs(number) >= LARGEST_FLOAT:
         raise _Fault(f"{value!r} is too large for a float of 32 bits", 0, path)
 
 
 def _check_integer(value: Any, kind: Kind, path: str) -> None:
-    if not hasattr(value, "__index__"):
+    if not hasattr(value, "__index__") or getattr(value, "ndim", 0) > 0:
         raise _wrong(f"an {kind.type}" if kind.type[0] in "ie" else f"a {kind.type}", value, path)
-    low, high = _RANGES[kind.type]
-    if not low <= value <= high:
+    low, high = RANGES[kind.type]
+    if not low <= value.__index__() <= high:
         raise _Fault(f"{value!r} is out of range for {kind.type} ({low} to {high})", 0, path)
     # A reader takes it for an unknown field (proto2), and the value would be lost.
     if kind.closed and value not in list(kind.cls):

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime, timedelta
 from functools import cache
+from operator import index
 from typing import TYPE_CHECKING, Any, Final
 
 from betterproto2 import Enum
+
+from orbit_net.codec.times import duration_parts, duration_value, timestamp_parts, timestamp_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -15,7 +17,6 @@ if TYPE_CHECKING:
 __all__ = [
     "BYTES",
     "FIELDS_AN_ELEMENT",
-    "LONGEST",
     "ZIGZAG",
     "Broken",
     "Members",
@@ -25,11 +26,12 @@ __all__ = [
     "count",
     "duration",
     "duration_parts",
+    "duration_value",
     "entries",
     "expect",
     "finish",
+    "index",
     "lengths",
-    "moment",
     "octets",
     "pack_varints",
     "pieces",
@@ -38,9 +40,9 @@ __all__ = [
     "signed32",
     "signed64",
     "skip",
-    "span",
     "timestamp",
     "timestamp_parts",
+    "timestamp_value",
     "unsigned32",
     "unsigned64",
     "varint",
@@ -57,12 +59,8 @@ ZIGZAG: Final = tuple(value >> 1 ^ -(value & 1) for value in range(128))
 FIELDS_AN_ELEMENT: Final = 16
 """A message counts as one element more for so many fields of its class: each has to be set, also when none comes."""
 
-LONGEST: Final = 315_576_000_000
-"""The most seconds of a Duration, either way: some 10,000 years."""
-
 _MASK: Final = 2**64 - 1
 _CONTINUED: Final = bytes(range(128, 256))
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Broken(ValueError):
@@ -99,6 +97,8 @@ def write(value: int) -> bytes:
     """Return ``value`` (0 <= value < 2**64) as a varint of the least length."""
     if value < 128:
         return BYTES[value]
+    if value < 16_384:
+        return (value << 1 & 0x7F00 | value & 127 | 128).to_bytes(2, "little")
     out = bytearray()
     while value > 127:
         out.append(value & 127 | 128)
@@ -127,6 +127,7 @@ def _two_bytes() -> tuple[bytes, ...]:
 
 def signed32(value: int) -> bytes:
     """Write an int32; a negative one takes ten bytes."""
+    value = index(value)  # the integers of numpy overflow in arithmetic
     if not -0x80000000 <= value <= 0x7FFFFFFF:
         raise Broken
     return write(value & _MASK)
@@ -134,6 +135,7 @@ def signed32(value: int) -> bytes:
 
 def signed64(value: int) -> bytes:
     """Write an int64; a negative one takes ten bytes."""
+    value = index(value)
     if not -0x8000000000000000 <= value <= 0x7FFFFFFFFFFFFFFF:
         raise Broken
     return write(value & _MASK)
@@ -141,22 +143,27 @@ def signed64(value: int) -> bytes:
 
 def unsigned32(value: int) -> bytes:
     """Write a uint32, or a sint32 that was folded already."""
+    value = index(value)
     if not 0 <= value <= 0xFFFFFFFF:
         raise Broken
-    return write(value & _MASK)
+    return write(value)
 
 
 def unsigned64(value: int) -> bytes:
     """Write a uint64, or a sint64 that was folded already."""
+    value = index(value)
     if not 0 <= value <= _MASK:
         raise Broken
-    return write(value & _MASK)
+    return write(value)
 
 
 def boolean(value: Any) -> bytes:
     """Write what stands for a bool and is none: 0 and 1, of whatever type, are taken."""
     if isinstance(value, int) and value in (0, 1):
         return BYTES[value]
+    # A scalar of numpy: its bool is no int.
+    if getattr(value, "shape", None) == () and isinstance(plain := value.item(), int):
+        return boolean(plain)
     raise Broken
 
 
@@ -172,54 +179,9 @@ def timestamp(value: Any) -> bytes:
     return _seconds_and_nanos(*timestamp_parts(value))
 
 
-def timestamp_parts(value: Any) -> tuple[int, int]:
-    """Return the seconds and the nanos of a datetime that knows its time zone."""
-    if not isinstance(value, datetime) or value.tzinfo is None:
-        raise Broken
-    since = value - _EPOCH
-    return since.days * 86400 + since.seconds, since.microseconds * 1000
-
-
-def moment(message: Any) -> Any:
-    """Return the datetime of a Timestamp; raises :class:`ValueError` for nanos out of their range, which would
-    otherwise give some other moment.
-    """
-    if not 0 <= message.nanos < 1_000_000_000:
-        raise ValueError(f"nanos are {message.nanos}, and not from 0 to 999999999")
-    return message.to_wrapped()
-
-
-def span(message: Any) -> timedelta:
-    """Return the timedelta of a Duration, cut to microseconds; raises :class:`ValueError` for what duration.proto does
-    not allow: parts out of their range, or of different signs.
-    """
-    seconds, nanos = message.seconds, message.nanos
-    if abs(nanos) > 999_999_999:
-        raise ValueError(f"nanos are {nanos}, and not from -999999999 to 999999999")
-    if abs(seconds) > LONGEST:
-        raise ValueError(f"seconds are {seconds}, and not from -{LONGEST} to {LONGEST}")
-    if seconds < 0 < nanos or nanos < 0 < seconds:
-        raise ValueError(f"seconds are {seconds} and nanos {nanos}, of different signs")
-    # Towards zero on both sides: a plain // would make of -1 ns a whole microsecond.
-    return timedelta(seconds=seconds, microseconds=nanos // 1000 if nanos >= 0 else -(-nanos // 1000))
-
-
 def duration(value: Any) -> bytes:
     """Return a timedelta as the bytes of a Duration."""
     return _seconds_and_nanos(*duration_parts(value))
-
-
-def duration_parts(value: Any) -> tuple[int, int]:
-    """Return the seconds and the nanos of a timedelta; both of a negative one are negative, as protobuf wants."""
-    if not isinstance(value, timedelta):
-        raise Broken
-    seconds, micros = value.days * 86400 + value.seconds, value.microseconds
-    # Python has -1.5 s as -2 s and +500,000 µs; a Duration has it as -1 s and -500,000,000 ns (duration.proto).
-    if seconds < 0 and micros:
-        seconds, micros = seconds + 1, micros - 1_000_000
-    if not -LONGEST <= seconds <= LONGEST:
-        raise Broken
-    return seconds, micros * 1000
 
 
 def _seconds_and_nanos(seconds: int, nanos: int) -> bytes:
@@ -235,6 +197,11 @@ def expect(value: Any, cls: type) -> None:
 
 def sequence(values: Any) -> list[Any]:
     """Return the values of a repeated field as a list; a string is no list of strings."""
+    if hasattr(values, "tolist") and not isinstance(values, memoryview):
+        # An array, whose truth is not its length. Its elements become Python's own numbers.
+        values = values.tolist()
+    elif not values:
+        return []
     if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(values, Iterable):
         raise Broken
     return list(values)
@@ -356,7 +323,13 @@ def pieces(message: Any, state: list[Any]) -> Pieces:
     return found
 
 
-def finish(state: list[Any]) -> None:
-    """Join what :func:`pieces` has left."""
+def finish(state: list[Any]) -> bool:
+    """Join what :func:`pieces` has left. Return whether a required field was missing, which a decoder marks by None."""
+    incomplete = False
     for message in state[1:]:
-        message._unknown_fields = b"".join(message._unknown_fields)
+        if message is None:
+            incomplete = True
+        else:
+            message._unknown_fields = b"".join(message._unknown_fields)
+    del state[1:]
+    return incomplete

@@ -9,7 +9,7 @@ from importlib import import_module
 GROUPS = {
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
-        *("health", "reflection", "channelz", "load", "frameworks", "testing"),
+        *("message", "health", "reflection", "channelz", "load", "frameworks", "testing"),
     ),
     "Clusters": ("node", "model", "directory", "messaging", "transactions", "raft", "keyspace", "security"),
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),

@@ -73,8 +73,8 @@ def test_durations_are_merged():
     second.span.seconds = -3
     assert decode(less + second.SerializeToString(), ours.WellKnown).span == datetime.timedelta(seconds=-3.5)
     second.span.seconds = 3
-    with pytest.raises(DecodeError, match="seconds are 3 and nanos -500000000, of different signs"):
-        decode(less + second.SerializeToString(), ours.WellKnown)
+    with pytest.raises(DecodeError, match="Duration: seconds 3 with nanos -500000000 is out of range"):
+        decode(less + second.SerializeToString(), ours.WellKnown).span.total_seconds()
 
 
 def test_map_entries():

@@ -88,16 +88,6 @@ def nested(levels, inner=b""):
         (b"\x5a\x02\x12\x01", Maps, "Maps.k[] at byte 3 of 4: field 2: 1 bytes are announced and 0 are left"),
         (b"\x6a\x05\x12\x03\x72\x01\xff", Maps, "Maps.m[].a_string at byte 6 of 7: no UTF-8: invalid start byte"),
         (b"\x6a\x03\x0a\x01\xff", Maps, "Maps.m key at byte 4 of 5: no UTF-8: invalid start byte"),
-        (
-            b"\x0a\x07\x08\xff\xff\xff\xff\xff\x7f",
-            ours.WellKnown,
-            "WellKnown.instant at byte 2 of 9: no Python value for",
-        ),
-        (
-            b"\x12\x09\x08\xff\xff\xff\xff\xff\xff\xff\x7f",
-            ours.WellKnown,
-            "WellKnown.span at byte 2 of 11: no Python value for",
-        ),
     ],
 )
 def test_bytes_that_do_not_parse(data, cls, message):
@@ -121,8 +111,9 @@ def test_nesting():
 def test_a_merged_value_that_is_no_moment():
     """What is merged into a good timestamp may not put its nanos out of their range, which would be another moment."""
     last = ours.WellKnown(instant=datetime.datetime.max.replace(tzinfo=datetime.UTC, microsecond=0))
-    with pytest.raises(DecodeError, match="nanos are 2000000000, and not from 0 to 999999999"):
-        CODEC.decode(bytes(last) + b"\x0a\x06\x10\x80\xa8\xd6\xb9\x07", ours.WellKnown)
+    merged = CODEC.decode(bytes(last) + b"\x0a\x06\x10\x80\xa8\xd6\xb9\x07", ours.WellKnown)
+    with pytest.raises(DecodeError, match="nanos 2000000000 is out of range"):
+        merged.instant.isoformat()
 
 
 INTEGERS = {

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 import support.everything.everything.v1 as ours
 from orbit_net.codec import Codec
-from orbit_net.errors import DecodeError, EncodeError
+from orbit_net.errors import DecodeError
 from support.everything_google import google
 from support.everything_strategies import messages, mutations
 
@@ -71,7 +71,7 @@ sign = st.sampled_from([-1, 1])
 @settings(max_examples=300)
 @given(long, st.one_of(part, st.integers(0, 10**9)), sign, sign)
 def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
-    """What duration.proto allows is read, cut to microseconds; the rest is refused, as google.protobuf's code does."""
+    """Every Duration is forwarded unchanged; one that duration.proto does not allow raises where it is used."""
     seconds, nanos = seconds * sign_of_seconds, nanos * sign_of_nanos
     written = google.WellKnown()
     written.span.seconds, written.span.nanos = seconds, nanos
@@ -80,30 +80,14 @@ def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
         text = written.span.ToJsonString()  # it has a look at signs and ranges
     except ValueError:
         text = None
-    if text is None:
-        with pytest.raises(
-            DecodeError, match=r"^WellKnown\.span at byte 2 of \d+: no Python value for this Duration: \w+"
-        ):
-            CODEC.decode(data, ours.WellKnown)
-        return
     found = CODEC.decode(data, ours.WellKnown)
+    assert CODEC.encode(found, ours.WellKnown) == data
+    if text is None:
+        with pytest.raises(DecodeError, match="out of range"):
+            found.span.total_seconds()
+        return
     micros = abs(seconds) * 10**6 + abs(nanos) // 1000
     assert found.span == (-1 if seconds < 0 or nanos < 0 else 1) * timedelta(microseconds=micros)
-    back = google.WellKnown.FromString(CODEC.encode(found, ours.WellKnown)).span
-    assert back.seconds == seconds
-    assert back.nanos == nanos - int(math.fmod(nanos, 1000))
-
-
-@settings(max_examples=200)
-@given(st.timedeltas())
-def test_timedeltas(span):
-    """All timedeltas travel that a Duration can hold; longer ones are refused with their place."""
-    message = ours.WellKnown(span=span)
-    if abs(span) < timedelta(seconds=315_576_000_001):
-        assert CODEC.decode(CODEC.encode(message, ours.WellKnown), ours.WellKnown) == message
-        return
-    with pytest.raises(EncodeError, match=r"^WellKnown\.span: the timedelta .* is longer than a Duration can be"):
-        CODEC.encode(message, ours.WellKnown)
 
 
 @pytest.mark.slow
@@ -137,9 +121,8 @@ def check(data, cls, theirs):
     if _LONG_TAG and _LONG_TAG.search(data):
         return
     if message is None:
-        assert "what was merged" not in reason or "range" in reason
-        # We refuse more: what Python's own types cannot hold, and field number 0 wherever it stands.
-        assert read is None or "no Python value" in reason or "the group is broken" in reason
+        # We refuse more: field number 0 wherever it stands.
+        assert read is None or "the group is broken" in reason
         return
     assert read is not None, f"google.protobuf refuses {data!r}"
     if has_odd_entry(read):
@@ -170,7 +153,7 @@ def has_odd_entry(message):
 
 
 def normalise(message):
-    """Bring wrapped values to what a datetime, a timedelta or a plain value holds of them, and NaNs to one NaN.
+    """Drop the unknown fields of wrapped values, which a plain value cannot hold, and bring NaNs to one NaN.
 
     Python's floats are doubles: what becomes of the bits of a float's NaN is the processor's business.
     """
@@ -185,15 +168,7 @@ def normalise(message):
                 value[:] = [math.nan if one != one else one for one in value]
     for _, nested in nested_of(message):
         name = nested.DESCRIPTOR.full_name
-        if name == "google.protobuf.Timestamp":
-            micros = nested.seconds * 10**6 + nested.nanos // 1000
-            nested.Clear()
-            nested.seconds, nested.nanos = micros // 10**6, micros % 10**6 * 1000
-        elif name == "google.protobuf.Duration":
-            nanos = nested.nanos
-            nested.nanos = nanos // 1000 * 1000 if nanos >= 0 else -(-nanos // 1000 * 1000)
-            nested.DiscardUnknownFields()
-        elif name in WRAPPERS:
+        if name in WRAPPERS or name in ("google.protobuf.Timestamp", "google.protobuf.Duration"):
             nested.DiscardUnknownFields()
         normalise(nested)
 
