@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 __all__ = ["add_to", "run"]
 
 _DESCRIPTION = """\
-Generate Python from .proto files: messages (betterproto2), stubs and service
-bases (orbit_net). google/protobuf, google/api, google/rpc and google/type need
-not be given: imports find them.
+Generate Python from .proto files: messages, stubs and service bases.
+google/protobuf, google/api, google/rpc and google/type need not be given:
+imports find them.
 """
 _EXAMPLES = """\
 examples:

@@ -26,13 +26,16 @@ def full_comment(node: Node) -> str:
     detached, leading, trailing = comments_of(node)
     if not (detached or leading or trailing) or node.full_name.startswith("google.protobuf."):
         return ""
-    return "\n\n".join(filter(None, map(_stripped, (*detached, leading, trailing))))
+    paragraphs = [_stripped(comment) for comment in (*detached, leading, trailing) if comment]
+    return "\n\n".join(filter(None, paragraphs))
 
 
 def _stripped(comment: str) -> str:
     """Return a comment without its margin, and with escapes for the characters that source text cannot hold."""
+    if (line := comment.strip(" \n")).isprintable():
+        return line
     lines = [line.rstrip() for line in printable(comment.replace("\r\n", "\n"), "\n\t").splitlines()]
-    return (textwrap.dedent("\n".join(lines)) if len(lines) > 1 else "".join(lines)).strip()
+    return textwrap.dedent("\n".join(lines)).strip()
 
 
 def docstring(text: str, indent: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cache
+import re
 from typing import TYPE_CHECKING
 
 from .comments import docstring
@@ -19,6 +19,9 @@ __all__ = ["descriptors_name", "descriptors_source"]
 
 
 _WIDTH = LINE_LENGTH - len('    b"",')
+_ESCAPES = [chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}" for byte in range(256)]
+_ESCAPES[ord("\\")], _ESCAPES[ord('"')] = r"\\", r"\""
+_WHOLE_ESCAPES = re.compile(r'(?:[^\\]+|\\x..|\\[\\"])+')
 
 
 def descriptors_name(module: str) -> str:
@@ -56,17 +59,8 @@ def _entry(file: File) -> Iterator[str]:
 
 def _literals(data: bytes) -> list[str]:
     """Return bytes literals, to be written below each other, that are ``data`` together."""
-    lines = [""]
-    for piece in map(_escape, data):
-        if len(lines[-1]) + len(piece) > _WIDTH:
-            lines.append("")
-        lines[-1] += piece
-    return [f'b"{line}"' for line in lines]
-
-
-@cache
-def _escape(byte: int) -> str:
-    character = chr(byte)
-    if character in '\\"':
-        return f"\\{character}"
-    return character if character.isascii() and character.isprintable() else f"\\x{byte:02x}"
+    text, start, lines = data.decode("latin-1").translate(_ESCAPES), 0, []
+    while line := _WHOLE_ESCAPES.match(text, start, start + _WIDTH):
+        lines.append(f'b"{line[0]}"')
+        start = line.end()
+    return lines

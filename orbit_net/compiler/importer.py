@@ -61,7 +61,7 @@ def _paths(given: str | os.PathLike[str] | Iterable[str | os.PathLike[str]]) -> 
     return [os.fspath(given)] if isinstance(given, str | os.PathLike) else [os.fspath(one) for one in given]
 
 
-class _Importer(MetaPathFinder, SourceLoader):
+class _Importer(MetaPathFinder, SourceLoader):  # type: ignore[misc]  # typeshed's bases of SourceLoader conflict
     """Imports modules from their texts by path, and gives tracebacks and ``inspect`` their source."""
 
     def __init__(self, sources: Mapping[str, str]) -> None:

@@ -145,7 +145,9 @@ class _ModuleWriter:
         if not deprecated and not message.options.last("deprecated"):
             return ""
         warn, category = f"{self._names.use('warnings')}.warn(", self._names.builtin("DeprecationWarning")
-        lines = ["    def __post_init__(self) -> None:", f"        {self._names.builtin('super')}().__post_init__()"]
+        builtin = self._names.builtin("super")
+        parent = "super()" if builtin == "super" else f"{builtin}({name}, self)"
+        lines = ["    def __post_init__(self) -> None:", f"        {parent}.__post_init__()"]
         if message.options.last("deprecated"):
             lines.append(call(f"        {warn}", [f'"{name} is deprecated"', category], ")"))
         for attribute in deprecated:

@@ -57,6 +57,16 @@ PROTOS = {
           repeated int32 c = 3 [packed = true]; extensions 100 to 200; }
         extend M { optional int32 more = 100; }""",
     "later.proto": 'edition = "2024"; package later; enum E { A = 0; } message M { int32 a = 1; repeated E b = 2; }',
+    "legacy.proto": """syntax = "proto2"; package legacy; enum E { A = 0; B = 2; }
+        message M { optional group G = 1 { optional int32 a = 1; repeated group Row = 2 { optional string b = 3; } }
+          map<int32, E> closed = 2; oneof o { group Choice = 3 { optional M m = 1; } } }
+        message Strict { required int32 a = 1; required M m = 2; }
+        message Set { option message_set_wire_format = true; extensions 4 to max; }
+        extend Set { optional M item = 4; }""",
+    "delimited.proto": """edition = "2023"; package delimited; option features.message_encoding = DELIMITED;
+        message M { M one = 1; repeated M many = 2; map<int32, M> by_key = 3; int32 x = 4;
+          M prefixed = 5 [features.message_encoding = LENGTH_PREFIXED]; }
+        message Strict { int32 a = 1 [features.field_presence = LEGACY_REQUIRED]; M m = 2; }""",
     "fields.proto": """edition = "2023"; package fields;
         message M { int32 b = 2; int32 a = 1 [features.field_presence = IMPLICIT];
           repeated int32 c = 3 [features.repeated_field_encoding = EXPANDED]; repeated int32 d = 4; }""",
@@ -95,6 +105,15 @@ def test_presence(generated: Generated) -> None:
     assert CODEC.encode(cls(b=0, a=0, c=[1, 2], d=[1, 2]), cls) == b"\x10\x00\x18\x01\x18\x02\x22\x02\x01\x02"
 
 
+@pytest.mark.parametrize("package", ["legacy", "delimited"])
+def test_required_fields(generated: Generated, package: str) -> None:
+    """A message is encoded only with its required fields."""
+    module, google = generated.module(package), generated.theirs(f"{package}.Strict")
+    assert CODEC.encode(module.Strict(a=0, m=module.M()), module.Strict) == google(a=0, m={}).SerializeToString()
+    with pytest.raises(EncodeError, match="required"):
+        CODEC.encode(module.Strict(m=module.M()), module.Strict)
+
+
 def test_packed_and_not(generated: Generated) -> None:
     """Repeated numbers are packed or not as the file says, and are read in both forms."""
     for package, data in (
@@ -127,7 +146,6 @@ def test_closed_enums(generated: Generated, package: str, count: bool, monkeypat
     for data in (
         b"\x80\x01\x05\x80\x01\x07",  # a single one, known and then unknown
         b"\x80\x01\x07",
-        b"\xb8\x06\x09\xc0\x06\x07",  # an unknown member of a oneof does not clear the known one
         b"\xc0\x06\x05\xb8\x06\x09",
         b"\xa0\x02\x03\xa0\x02\x07\xa0\x02\x05",  # repeated
         b"\xa2\x02\x05\x03\x07\x05\xac\x02",  # packed
@@ -136,6 +154,9 @@ def test_closed_enums(generated: Generated, package: str, count: bool, monkeypat
         found = codec.decode(data, module.M)
         assert codec.encode(found, module.M) == google.FromString(data).SerializeToString()
     assert codec.decode(b"\x80\x01\x07", module.M).s16 is None
+    # An unknown member of a oneof does not clear the known one. So it is in upb; the pure-Python protobuf clears it.
+    data = b"\xb8\x06\x09\xc0\x06\x07"
+    assert codec.encode(codec.decode(data, module.M), module.M) == data
 
 
 def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:

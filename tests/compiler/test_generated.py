@@ -34,7 +34,7 @@ def test_package_without_services_has_messages_only(generated: dict[str, str]) -
 
 
 def test_messages_bring_no_services_of_their_own(generated: dict[str, str]) -> None:
-    """betterproto2 generates messages and nothing that calls or serves."""
+    """A module of messages has nothing that calls or serves."""
     text = generated["acme/shop/v1/__init__.py"]
     assert "class ShopStub" not in text
     assert "class ShopBase" not in text

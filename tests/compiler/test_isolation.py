@@ -23,7 +23,7 @@ TRAPS = ("betterproto2_compiler", "google", "grpc", "grpc_tools", "jinja2", "jso
 @pytest.mark.slow
 @pytest.mark.parametrize("packages", ["", os.pathsep, os.curdir])
 def test_nothing_of_the_working_directory_is_imported(tmp_path: Path, packages: str) -> None:
-    """Neither by the command nor by the tools that it runs, also where PYTHONPATH has an entry that means 'here'."""
+    """Not even where PYTHONPATH has an entry that means 'here'."""
     sprung = tmp_path / "sprung"
     trap = f"open({str(sprung)!r}, 'a').write(__name__ + ' ')\n"
     for name in TRAPS:

@@ -29,6 +29,7 @@ from orbit_net.compiler.casing import snake_case
 from orbit_net.compiler.frontend.descriptors import read_descriptors
 from orbit_net.compiler.members import field_names
 from orbit_net.compiler.reserved_names import FIELDS, METHODS
+from orbit_net.message import Message
 from orbit_net.server import Service
 
 Gen = Callable[[dict[str, str]], str]
@@ -73,6 +74,7 @@ def test_the_names_are_those_of_the_classes() -> None:
     assert (set(dir(Stub)) | set(dir(Service)) | set(vars(Stub(Channel("h:1"))))) - METHODS == ALIASES
     assert {"parse", "load", "dump", "to_dict", "is_set", "_unknown_fields", "_betterproto"} < FIELDS
     assert set(dir(betterproto2.Message)) <= FIELDS
+    assert all(name.startswith(("__", "_orbit_net_")) for name in set(dir(Message)) - FIELDS)
 
 
 def test_rpcs_called_like_any_attribute() -> None:
@@ -298,7 +300,8 @@ def test_packages_with_similar_names(gen: Gen, imported: Import) -> None:
 IMPORTED = ["betterproto2", "builtins", "dataclass", "datetime", "default_message_pool", "google_protobuf", "_pb"]
 IMPORTED += ["warnings", "super", "int", "dict", "list", "float"]
 USES_ALL = """import "google/protobuf/timestamp.proto";
-    message M {{ {} map<int32, google.protobuf.Timestamp> times = 101; repeated float old = 102 [deprecated = true]; }}"""
+    message M {{ {} map<int32, google.protobuf.Timestamp> times = 101;
+    repeated float old = 102 [deprecated = true]; }}"""
 
 
 @pytest.mark.parametrize("hidden_by", ["fields", "packages"])

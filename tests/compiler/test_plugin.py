@@ -17,6 +17,8 @@ from google.protobuf.descriptor_pb2 import (
 )
 
 from orbit_net.compiler import generate
+from orbit_net.compiler.frontend import read_protos
+from orbit_net.compiler.inputs import find_inputs
 
 PLUGIN = Path(sysconfig.get_path("scripts"), "protoc-gen-orbit_net")
 
@@ -179,6 +181,34 @@ def test_package_that_python_cannot_import() -> None:
 def test_unknown_message() -> None:
     """A request without the file of a message is refused by its name."""
     assert _generate(_file("M", Do=".b.N")).error == "orbit_net: no file defines b.N"
+
+
+def test_request_of_another_type() -> None:
+    """Its type is named."""
+    with pytest.raises(TypeError, match="must be a CodeGeneratorRequest, not bytes"):
+        generate(b"")
+
+
+def test_invalid_descriptor() -> None:
+    """It is an error of the response."""
+    request = CodeGeneratorRequest(proto_file=[_file("M")])
+    assert generate(request, {"a.proto": b"\n\x7fa"}).error.startswith("orbit_net: invalid file descriptor: ")
+
+
+@pytest.mark.slow
+def test_request_of_betterproto2_compiler(protos: Path, generated: dict[str, str]) -> None:
+    """It is answered with that package's response class."""
+    from betterproto2_compiler.lib.google import protobuf
+    from betterproto2_compiler.lib.google.protobuf import compiler
+
+    inputs = find_inputs([str(protos)], [])
+    files = list(map(protobuf.FileDescriptorProto.parse, read_protos(inputs)))
+    request = compiler.CodeGeneratorRequest(file_to_generate=list(inputs.names), proto_file=files, parameter="messages")
+    response = generate(request)
+    assert isinstance(response, compiler.CodeGeneratorResponse)
+    found = {file.name: file.content for file in response.file}
+    for name in ("acme/shop/v1/__init__.py", "acme/shop/v1/services.py"):
+        assert found[name] == generated[name]
 
 
 def test_only_the_files_asked_for() -> None:

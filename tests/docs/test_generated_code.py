@@ -45,6 +45,7 @@ def test_the_commands(run, tmp_path):
     assert buf == "buf generate"
     assert "generated/greeter/services.py" in run(generate).split()
     assert run(program) == "Hello, you\n"
+    assert run("python notebook.py") == '{"name": "you"} GreeterStub\n'
     assert "lib/greeter/services.py" in run(on_path).split()
     assert run(check) == ""
     written = _written(tmp_path / "generated")

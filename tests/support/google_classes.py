@@ -17,8 +17,8 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from orbit_net.codec import Codec
 from orbit_net.codec.fields import fields_of
 from orbit_net.compiler import compile_protos, write
-from orbit_net.compiler.inputs import find_inputs
 from orbit_net.compiler.frontend import read_protos
+from orbit_net.compiler.inputs import find_inputs
 
 __all__ = ["Generated", "compare", "fill"]
 

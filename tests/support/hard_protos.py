@@ -78,7 +78,7 @@ def corpus(seed: int, *, hazards: bool) -> Corpus:
     chance = random.Random(seed)
     made = Corpus()
     classes: set[tuple[str, str]] = set()
-    hazard = chance.choice(["keyword", "required", "delimited", "closed map", "twins", "value"]) if hazards else ""
+    hazard = chance.choice(["keyword", "twins", "value"]) if hazards else ""
     for number in range(3):
         package = chance.choice(_PACKAGES)
         if hazard == "keyword" and number == 2:
@@ -102,10 +102,6 @@ class _File:
         self.own: list[str] = []
 
     def write(self) -> None:
-        if self.hazard in ("required", "closed map"):
-            self.syntax = "proto2"
-        elif self.hazard == "delimited":
-            self.syntax = "2023"
         before = list(self.made.files)
         self.others = [_full(*message) for message in self.made.messages]
         scope = self.made.scopes.setdefault(self.package, {part for name in _PACKAGES for part in name.split(".")})
@@ -164,25 +160,16 @@ class _File:
         members = " ".join(f"{self._type()} {self._word(inner)} = {numbers.pop()};" for _ in range(3))
         body.append(f"oneof {self._word(inner)} {{ {members} }}")
         if not prefix:
-            body.append(self._danger(inner, numbers.pop(), name))
+            body.append(self._danger(name))
         return f"message {name} {{\n{chr(10).join(filter(None, body))}\n}}"
 
-    def _danger(self, scope: set[str], number: int, message: str) -> str:
+    def _danger(self, message: str) -> str:
         """Write what is to be refused, once."""
         kind, self.hazard = self.hazard, "value" if self.hazard == "value" else ""
-        match kind:
-            case "required":
-                text = f"required int32 {self._word(scope)} = {number};"
-            case "delimited":
-                text = f"{self.own[0]} {self._word(scope)} = {number} [features.message_encoding = DELIMITED];"
-            case "closed map":
-                text = f"map<int32, {self.enums[0]}> {self._word(scope)} = {number};"
-            case "twins":
-                text = "message twin { } message Twin { }"
-            case _:
-                return ""
+        if kind != "twins":
+            return ""
         self.made.hazards.append(f"{kind} in {message}")
-        return text
+        return "message twin { } message Twin { }"
 
     def _type(self) -> str:
         kinds = [*_SCALARS, *self.enums, *self.own, *self.others, *(f".google.protobuf.{name}" for name in _KNOWN)]
@@ -191,8 +178,7 @@ class _File:
     def _field(self, scope: set[str], number: int) -> str:
         kind, name, shape = self._type(), self._word(scope), self.chance.random()
         if shape < 0.25:
-            closed = self.syntax == "proto2" and kind in self.enums
-            return f"map<{self.chance.choice(_KEYS)}, {'int32' if closed else kind}> {name} = {number};"
+            return f"map<{self.chance.choice(_KEYS)}, {kind}> {name} = {number};"
         packable = kind in self.enums or kind in _SCALARS[:-2]
         if shape < 0.5:
             packed = {"2023": "features.repeated_field_encoding = EXPANDED"}.get(
