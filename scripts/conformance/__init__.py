@@ -1,4 +1,4 @@
-"""The official protobuf conformance runner, and small testees for it.
+"""The official protobuf conformance runner, and a testee for it.
 
 runner     finds the runner, or fetches it into a folder that git ignores
 testee     the program that the runner talks to, over its standard input and output

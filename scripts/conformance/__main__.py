@@ -1,4 +1,4 @@
-"""Run the official protobuf conformance runner against our codec: ``python scripts/conformance [--testee NAME]``.
+"""Run the official protobuf conformance runner against our codec: ``python scripts/conformance [--verbose]``.
 
 ``--help`` lists the options.
 """

@@ -17,14 +17,14 @@ _HERE = Path(__file__).resolve().parent
 _ROOT = _HERE.parents[1]
 _FOLDER = _ROOT / ".conformance"
 _FAILURES = _HERE / "failures.txt"
-_PROTOS = ("conformance/conformance.proto", "google/protobuf/test_messages_proto3.proto")
+_MESSAGES = ("proto2", "proto3", "edition2023", "proto2_editions", "proto3_editions")
+_PROTOS = ("conformance/conformance.proto", *(f"google/protobuf/test_messages_{name}.proto" for name in _MESSAGES))
 _SECONDS = 300
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run; return the exit code: 0 also where the runner cannot be had, unless CI says that it must."""
     parser = argparse.ArgumentParser(prog="conformance", description=__doc__)
-    parser.add_argument("--testee", choices=["orbit_net", "betterproto2"], default="orbit_net")
     parser.add_argument("--verbose", action="store_true", help="print each failure whole")
     options = parser.parse_args(arguments)
     try:
@@ -33,33 +33,32 @@ def main(arguments: list[str] | None = None) -> int:
         print(f"conformance: skipped: {reason}")
         return 1 if os.environ.get("CI") else 0
     _generate(runner)
-    return _report(options.testee, _run(runner, options.testee), verbose=options.verbose)
+    return _report(_run(runner), verbose=options.verbose)
 
 
 def _generate(runner: Runner) -> None:
-    """Generate betterproto2's classes for the messages of the runner."""
+    """Generate the classes for the messages of the runner."""
     out = _FOLDER / "conformance_messages"
     files = [str(runner.include / name) for name in _PROTOS]
     command = [sys.executable, "-m", "orbit_net.cli", "gen", f"--proto-path={runner.include}", f"--out={out}", *files]
     subprocess.run(command, check=True, timeout=_SECONDS)
 
 
-def _run(runner: Runner, testee: str) -> tuple[int, str]:
+def _run(runner: Runner) -> tuple[int, str]:
     """Return the runner's exit code and what it printed."""
     out = _FOLDER / "results"
     out.mkdir(exist_ok=True)
     # Recommended cases count like required ones; what fails and why that is right stands in the list.
-    failures = ["--failure_list", str(_known_failures(out))] if testee == "orbit_net" else []
-    program = _testee_program(testee)
-    command = [*runner.command, "--enforce_recommended", *failures, "--output_dir", str(out), str(program)]
+    options = ["--enforce_recommended", "--maximum_edition", "2023", "--failure_list", str(_known_failures(out))]
+    command = [*runner.command, *options, "--output_dir", str(out), str(_testee_program())]
     ran = subprocess.run(command, check=False, capture_output=True, text=True, timeout=_SECONDS, cwd=out)
     return ran.returncode, ran.stderr + ran.stdout
 
 
-def _testee_program(name: str) -> Path:
+def _testee_program() -> Path:
     """Write the program to start: the runner takes a path and no arguments."""
-    path = _FOLDER / f"testee-{name}"
-    path.write_text(f'#!/bin/sh\nexec "{sys.executable}" -P "{_HERE / "testee.py"}" {name} "{_FOLDER}"\n')
+    path = _FOLDER / "testee"
+    path.write_text(f'#!/bin/sh\nexec "{sys.executable}" -P "{_HERE / "testee.py"}" "{_FOLDER}"\n')
     path.chmod(0o755)
     return path
 
@@ -72,12 +71,12 @@ def _known_failures(out: Path) -> Path:
     return path
 
 
-def _report(testee: str, result: tuple[int, str], *, verbose: bool) -> int:
+def _report(result: tuple[int, str], *, verbose: bool) -> int:
     code, text = result
     summaries = re.findall(r"CONFORMANCE SUITE (?:PASSED|FAILED): .*", text)
     for failure in re.findall(r"^ERROR.*?test=(\S+): (.*)$", text, re.MULTILINE):
         print(f"  {failure[0]} {failure[1] if verbose else failure[1][:160]}")
     if code and (verbose or not summaries):
         print(text)
-    print(f"{testee}: " + ("; ".join(summaries) or f"the runner ended with {code}"))
+    print("\n".join(summaries) or f"the runner ended with {code}")
     return code

@@ -1,7 +1,7 @@
-"""Answer the conformance runner: ``python testee.py CODEC FOLDER``, where FOLDER has the generated messages.
+"""Answer the conformance runner: ``python testee.py FOLDER``, where FOLDER has the generated messages.
 
-Each request and each answer is a message behind its length in four bytes, little-endian. What is not binary to binary,
-or not proto3, is answered "skipped".
+Each request and each response is a message after its length in four bytes, little-endian. Formats other than binary
+and JSON are skipped.
 """
 
 from __future__ import annotations
@@ -11,80 +11,54 @@ import sys
 from importlib import import_module
 from typing import Any, BinaryIO
 
+from orbit_net.errors import DecodeError, EncodeError
+
 _LENGTH = struct.Struct("<I")
+_PACKAGES = ("proto2", "proto3", "editions", "editions.proto2", "editions.proto3")
 
 
-class Orbit:
-    """Our codec."""
-
-    def __init__(self) -> None:
-        from orbit_net.codec import Codec
-
-        self._codec = Codec()
-
-    def decode(self, data: bytes, message_type: Any) -> Any:
-        """Return the message in ``data``."""
-        return self._codec.decode(data, message_type)
-
-    def encode(self, message: Any) -> bytes:
-        """Return the bytes of ``message``."""
-        return self._codec.encode(message, type(message))
-
-
-class Betterproto2:
-    """betterproto2's own methods, to compare."""
-
-    def decode(self, data: bytes, message_type: Any) -> Any:
-        """Return the message in ``data``."""
-        return message_type.parse(data)
-
-    def encode(self, message: Any) -> bytes:
-        """Return the bytes of ``message``."""
-        return bytes(message)
-
-
-def answer(codec: Any, conformance: Any, types: dict[str, Any], data: bytes) -> Any:
-    """Return the answer to one request."""
-    request = Orbit().decode(data, conformance.ConformanceRequest)
-    response = conformance.ConformanceResponse
+def answer(conformance: Any, types: dict[str, Any], data: bytes) -> Any:
+    """Return the response to one request. ``types`` has the message classes by type URL."""
+    request = conformance.ConformanceRequest.parse(data)
+    response, formats = conformance.ConformanceResponse, conformance.WireFormat
     if request.message_type == "conformance.FailureSet":
         return response(protobuf_payload=b"")
-    message_type = types.get(request.message_type)
-    if message_type is None:
-        return response(skipped=f"{request.message_type} is not proto3")
-    if request.protobuf_payload is None or request.requested_output_format != conformance.WireFormat.PROTOBUF:
-        return response(skipped="not binary to binary")
+    output = request.requested_output_format
+    if output not in (formats.PROTOBUF, formats.JSON) or request.protobuf_payload is request.json_payload is None:
+        return response(skipped="only binary and JSON are supported")
+    cls = types[f"type.googleapis.com/{request.message_type}"]
     try:
-        message = codec.decode(request.protobuf_payload, message_type)
-    except Exception as error:  # noqa: BLE001 - whatever the codec under test raises is its answer
-        return response(parse_error=f"{type(error).__name__}: {error}")
+        if request.json_payload is None:
+            message = cls.parse(request.protobuf_payload)
+        else:
+            ignore = request.test_category == conformance.TestCategory.JSON_IGNORE_UNKNOWN_PARSING_TEST
+            message = cls.from_json(request.json_payload, ignore_unknown_fields=ignore)
+    except DecodeError as error:
+        return response(parse_error=str(error))
     try:
-        return response(protobuf_payload=codec.encode(message))
-    except Exception as error:  # noqa: BLE001
-        return response(serialize_error=f"{type(error).__name__}: {error}")
+        if output == formats.JSON:
+            return response(json_payload=message.to_json())
+        return response(protobuf_payload=bytes(message))
+    except EncodeError as error:
+        return response(serialize_error=str(error))
 
 
-def serve(codec: Any, conformance: Any, types: dict[str, Any], requests: BinaryIO, answers: BinaryIO) -> None:
+def serve(conformance: Any, types: dict[str, Any], requests: BinaryIO, answers: BinaryIO) -> None:
     """Answer until the runner closes its end."""
-    write = Orbit()
-    while True:
-        head = requests.read(_LENGTH.size)
-        if not head:
-            return
+    while head := requests.read(_LENGTH.size):
         [size] = _LENGTH.unpack(head)
-        data = write.encode(answer(codec, conformance, types, requests.read(size)))
+        data = bytes(answer(conformance, types, requests.read(size)))
         answers.write(_LENGTH.pack(len(data)) + data)
         answers.flush()
 
 
-def main(name: str, folder: str) -> None:
-    """Serve the codec ``name`` on standard input and output."""
+def main(folder: str) -> None:
+    """Serve on standard input and output."""
     sys.path.insert(0, folder)
-    proto3 = import_module("conformance_messages.protobuf_test_messages.proto3")
-    types = {"protobuf_test_messages.proto3.TestAllTypesProto3": proto3.TestAllTypesProto3}
-    codec = {"orbit_net": Orbit, "betterproto2": Betterproto2}[name]()
-    conformance = import_module("conformance_messages.conformance")
-    serve(codec, conformance, types, sys.stdin.buffer, sys.stdout.buffer)
+    for package in _PACKAGES:
+        import_module(f"conformance_messages.protobuf_test_messages.{package}")
+    types = import_module("conformance_messages.message_pool").default_message_pool.url_to_type
+    serve(import_module("conformance_messages.conformance"), types, sys.stdin.buffer, sys.stdout.buffer)
 
 
 if __name__ == "__main__":

@@ -20,51 +20,52 @@ LENGTH = struct.Struct("<I")
 class _Format(IntEnum):
     PROTOBUF = 1
     JSON = 2
+    TEXT_FORMAT = 4
 
 
-def _request(payload: bytes | None, *, kind: str = "node", output: int = 1) -> Any:
-    return SimpleNamespace(message_type=kind, protobuf_payload=payload, requested_output_format=output)
+def _ask(*, binary=None, json=None, kind="node", output=_Format.PROTOBUF, category=0) -> dict[str, Any]:
+    request = SimpleNamespace(
+        message_type=kind,
+        protobuf_payload=binary,
+        json_payload=json,
+        requested_output_format=output,
+        test_category=category,
+    )
+    conformance = SimpleNamespace(
+        ConformanceRequest=SimpleNamespace(parse=lambda data: request),
+        ConformanceResponse=dict,
+        WireFormat=_Format,
+        TestCategory=SimpleNamespace(JSON_IGNORE_UNKNOWN_PARSING_TEST=3),
+    )
+    return testee.answer(conformance, {"type.googleapis.com/node": NodeIdProto}, b"")
 
 
-def _ask(monkeypatch: pytest.MonkeyPatch, request: Any) -> dict[str, Any]:
-    monkeypatch.setattr(testee.Orbit, "decode", _decode_request(request, testee.Orbit.decode))
-    conformance = SimpleNamespace(ConformanceRequest=object, ConformanceResponse=dict, WireFormat=_Format)
-    return testee.answer(testee.Orbit(), conformance, {"node": NodeIdProto}, b"")
+def test_valid_input_comes_back_in_the_requested_format() -> None:
+    data, text = bytes(NodeIdProto(key="one")), '{"key": "one"}'
+    assert _ask(binary=data) == _ask(json=text) == {"protobuf_payload": data}
+    assert _ask(binary=data, output=_Format.JSON) == {"json_payload": text}
 
 
-def _decode_request(request: Any, decode: Any) -> Any:
-    return lambda self, data, cls: request if cls is object else decode(self, data, cls)
+def test_invalid_input_is_a_parse_error() -> None:
+    assert "5 bytes are announced and 3 are left" in _ask(binary=b"\x0a\x05one")["parse_error"]
+    assert "unknown field" in _ask(json='{"other": 1}')["parse_error"]
+    assert _ask(json='{"other": 1}', category=3) == {"protobuf_payload": b""}
 
 
-def test_valid_bytes_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What parses is written again."""
-    data = bytes(NodeIdProto(key="one"))
-    assert _ask(monkeypatch, _request(data)) == {"protobuf_payload": data}
+def test_text_format_is_skipped() -> None:
+    assert list(_ask()) == list(_ask(binary=b"", output=_Format.TEXT_FORMAT)) == ["skipped"]
 
 
-def test_broken_bytes_are_a_parse_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What does not parse is answered with the codec's words."""
-    [(kind, text)] = _ask(monkeypatch, _request(b"\x0a\x05one")).items()
-    assert kind == "parse_error"
-    assert "5 bytes are announced and 3 are left" in text
-
-
-@pytest.mark.parametrize("request_", [_request(None), _request(b"", output=2), _request(b"", kind="proto2")])
-def test_everything_else_is_skipped(monkeypatch: pytest.MonkeyPatch, request_: Any) -> None:
-    """JSON on either side and other messages are no business of the codec."""
-    assert list(_ask(monkeypatch, request_)) == ["skipped"]
-
-
-def test_no_failure_is_known_beforehand(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_failure_is_known_beforehand() -> None:
     """The runner's own question for a list of failures has an empty answer."""
-    assert _ask(monkeypatch, _request(None, kind="conformance.FailureSet")) == {"protobuf_payload": b""}
+    assert _ask(kind="conformance.FailureSet") == {"protobuf_payload": b""}
 
 
 def test_dialogue(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each answer stands behind its length; the end of the input ends the program."""
-    monkeypatch.setattr(testee, "answer", lambda codec, conformance, types, data: NodeIdProto(key=data.decode()))
+    monkeypatch.setattr(testee, "answer", lambda conformance, types, data: NodeIdProto(key=data.decode()))
     answers = io.BytesIO()
-    testee.serve(None, None, {}, io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two"), answers)
+    testee.serve(None, {}, io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two"), answers)
     assert answers.getvalue() == b"".join(LENGTH.pack(5) + b"\x0a\x03" + key for key in (b"one", b"two"))
 
 
