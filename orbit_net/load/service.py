@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 import anyio
 
 from orbit_net.checks import duration
+from orbit_net.errors import DecodeError, RpcError
 from orbit_net.proto.xds.service.orca.v3.services import OpenRcaServiceBase
 from orbit_net.server import current_call
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -35,7 +37,10 @@ class OrcaService(OpenRcaServiceBase):
     async def stream_core_metrics(self, request: OrcaLoadReportRequest) -> AsyncIterator[OrcaLoadReport]:
         """Send reports until the client has enough, or the server drains."""
         wished = request.report_interval
-        interval = max(self._minimum, 0.0 if wished is None else wished.total_seconds())
+        try:
+            interval = max(self._minimum, 0.0 if wished is None else wished.total_seconds())
+        except DecodeError as error:
+            raise RpcError(Status.INVALID_ARGUMENT, f"invalid report_interval: {error}") from None
         names = set(request.request_cost_names)
         call, over = current_call(), anyio.Event()
         call.on_drain(over.set)

@@ -7,7 +7,7 @@ from grpclib.const import Cardinality
 
 from orbit_net.client import Channel, WeightedRoundRobin
 from orbit_net.client.load import LoadReader
-from orbit_net.errors import ConfigurationError, LocalProtocolError
+from orbit_net.errors import ConfigurationError, LocalProtocolError, RpcError
 from orbit_net.load import LoadMetrics, LoadReporting, OrcaService, Rate
 from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 from orbit_net.proto.xds.service.orca.v3 import OrcaLoadReportRequest
@@ -204,6 +204,12 @@ async def test_the_service_obeys_its_client_within_limits():
                     if len(reports) == 3:
                         break
             assert [report.request_cost for report in reports] == [{"b": 2.0}] * 3
+
+
+async def test_report_interval_out_of_range_is_an_invalid_argument():
+    request = OrcaLoadReportRequest.parse(b"\x0a\x06\x10\x80\xa8\xd6\xb9\x07")
+    with pytest.raises(RpcError, match="INVALID_ARGUMENT: invalid report_interval"):
+        await anext(OrcaService(LoadMetrics()).stream_core_metrics(request))
 
 
 def test_broken_reports_are_ignored():
