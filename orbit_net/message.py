@@ -377,8 +377,8 @@ class DurationBase(WellKnownBase):
         return cast("timedelta", _in_range(times.duration_value(self.seconds, self.nanos)))
 
     @classmethod
-    def from_timedelta(cls, delta: timedelta) -> Self:
-        """Return the Duration of a timedelta."""
+    def from_timedelta(cls, delta: timedelta, *, _1_microsecond: object = None) -> Self:
+        """Return the Duration of a timedelta. The keyword is from betterproto2's signature, and is ignored."""
         return cls.from_wrapped(delta)
 
     def to_timedelta(self) -> timedelta:

@@ -91,7 +91,7 @@ def _value(source: Source, kind: Kind, label: str, tag: int) -> None:
                 source.line("raise Broken")
         if kind.type in ("sint32", "sint64"):
             # ZigZag: 0, -1, 1, -2 become 0, 1, 2, 3, so that small negative numbers are short.
-            source.line("if value.__class__ is not int: value = index(value)")
+            source.line("if type(value) is not int: value = index(value)")
             source.line("value = value << 1 if value >= 0 else ~(value << 1)")
         with source.block("if 0 <= value < 128:"):
             source.line(f"parts.append({source.constant(f'SHORT_{label}', lengths(tag))}[value])")
@@ -120,7 +120,7 @@ def _bytes_of(source: Source, kind: Kind, label: str) -> None:
             "value = value.encode()" if kind.verify_utf8 else "value = value.encode('utf-8', 'surrogateescape')"
         )
     elif kind.type == "bytes":
-        with source.block("if value.__class__ is not bytes:"):
+        with source.block("if type(value) is not bytes:"):
             source.line("value = octets(value)")
     elif kind.type == "message":
         name = source.constant(f"Message_{label}", kind.cls)
@@ -130,7 +130,7 @@ def _bytes_of(source: Source, kind: Kind, label: str) -> None:
         if kind.wrapper:
             source.line(f"value = {name}.from_wrapped(value)")
         else:
-            with source.block(f"if value.__class__ is not {name}:"):
+            with source.block(f"if type(value) is not {name}:"):
                 source.line(f"expect(value, {name})")
         source.line(f"value = encode_{label}(value)")
 
@@ -145,7 +145,7 @@ def _packer(source: Source, kind: Kind, label: str) -> str:
 
 def _repeated(source: Source, field: Field) -> None:
     kind, label = field.kind, str(field.number)
-    with source.block("if value.__class__ is not list:"):
+    with source.block("if type(value) is not list:"):
         source.line("value = sequence(value)")
     with source.block("if value:"):
         if not field.packed:
@@ -167,7 +167,7 @@ def _pack_varints(source: Source, kind: Kind, label: str) -> None:
         with source.block(f"if not {_members(source, kind, label)}.keys() >= set(value):"):
             source.line("raise Broken")
     if kind.type in ("sint32", "sint64"):
-        source.line("value = [one << 1 if one >= 0 else ~(one << 1) for one in map(index, value)]")
+        source.line("value = [one + one if one >= 0 else -1 - one - one for one in map(index, value)]")
     with source.block("try:"):
         # bytes() makes varints of a whole list when all are below 128. It refuses negative numbers and those above 255;
         # the byte that stands for such a list then is not ASCII, which leads the same way as 128 to 255 do.

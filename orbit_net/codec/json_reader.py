@@ -142,7 +142,7 @@ def _compile(cls: Any, options: _Options) -> Read:
     )
     with source.block("def from_dict(found, depth):"):
         source.lines("if depth <= 0: raise Invalid('nested too deeply')", "unknown = b''")
-        with source.block("if found.__class__ is not dict or not KEYS.issuperset(found):"):
+        with source.block("if type(found) is not dict or not KEYS.issuperset(found):"):
             source.line("found, unknown = normalize(found, depth)")
         source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
         oneofs = {group: f"seen_{n}" for n, group in enumerate({field.group for field in fields} - {None})}
@@ -186,17 +186,17 @@ def _shortcut(source: Source, field: Field) -> str | None:
     if kind == "enum":
         members = {name: field.kind.cls(number) for name, number in enum_names(field.kind.cls).items()}
         names = source.constant(f"NAMES_{field.number}", members)
-        return f"value.__class__ is str and value in {names}: value = {names}[value]"
+        return f"type(value) is str and value in {names}: value = {names}[value]"
     if kind.endswith("64"):
         digits = "len(value) < 19 and value.isascii() and value.isdigit() and value[0] != '0'"
-        return f"value.__class__ is str and {digits}: value = int(value)"
+        return f"type(value) is str and {digits}: value = int(value)"
     if kind in RANGES:
-        return f"value.__class__ is int and {RANGES[kind][0]} <= value <= {RANGES[kind][1]}: pass"
+        return f"type(value) is int and {RANGES[kind][0]} <= value <= {RANGES[kind][1]}: pass"
     return {
-        "string": "value.__class__ is str and value.isascii(): pass",
-        "bool": "value.__class__ is bool: pass",
-        "double": "value.__class__ is float and -inf < value < inf: pass",
-        "float": "value.__class__ is float and -3.4e38 < value < 3.4e38: pass",
+        "string": "type(value) is str and value.isascii(): pass",
+        "bool": "type(value) is bool: pass",
+        "double": "type(value) is float and -inf < value < inf: pass",
+        "float": "type(value) is float and -3.4e38 < value < 3.4e38: pass",
     }.get(kind)
 
 
@@ -237,11 +237,19 @@ def _whole(field: Field, item: Read, options: _Options) -> Read:
     """Return the reader of a field from that of one of its values."""
     if field.key is not None:
         return partial(_read_map, field.key.type, item)
-    return partial(_read_list, item, options.python) if field.repeated else item
+    if not field.repeated:
+        return item
+    if field.kind.type == "message" and not field.kind.wrapper:
+        # One call less for each element than through `item`.
+        return lambda values, depth: _read_list(_reader_of(field.kind.cls, options), options.python, values, depth - 1)
+    read = partial(_read_list, item, options.python)
+    if field.kind.type == "enum":
+        return lambda values, depth: [value for value in read(values, depth) if value is not None]
+    return read
 
 
 def _read_list(item: Read, python: bool, values: Any, depth: int) -> list[Any]:
-    if values.__class__ is not list and (
+    if type(values) is not list and (
         not python or isinstance(values, (str, bytes, Mapping)) or not hasattr(values, "__iter__")
     ):
         raise unexpected("an array", values)
@@ -252,7 +260,7 @@ def _read_list(item: Read, python: bool, values: Any, depth: int) -> list[Any]:
     except Invalid as error:
         error.within(f"[{len(out)}]")
         raise
-    return [value for value in out if value is not None]
+    return out
 
 
 def _read_map(key_type: str, item: Read, values: Any, depth: int) -> dict[Any, Any]:
@@ -314,7 +322,7 @@ def _read_value(cls: Any, items: dict[str, Read], value: Any, depth: int) -> Any
         name = "bool_value" if isinstance(value, bool) else "string_value"
     elif isinstance(value, (Mapping, list, tuple)):
         name = "struct_value" if isinstance(value, Mapping) else "list_value"
-    elif value.__class__ is int and abs(value) <= 2**53:
+    elif type(value) is int and abs(value) <= 2**53:
         return cls(number_value=value)
     else:
         name = "number_value"

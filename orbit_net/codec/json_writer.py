@@ -96,7 +96,7 @@ def _field(source: Source, field: Field, flag: str | None, options: _Options) ->
     source.line(f"value = message.{field.name}")
     if field.repeated or field.key is not None:
         with source.block(
-            f"if {options.defaults} or value.__class__ is not {'list' if field.repeated else 'dict'} or value:"
+            f"if {options.defaults} or type(value) is not {'list' if field.repeated else 'dict'} or value:"
         ):
             source.lines(*general)
             if not options.defaults:
@@ -129,16 +129,16 @@ def _shortcut(source: Source, field: Field) -> tuple[str, str]:
     if kind == "enum":
         names = source.constant(f"NAMES_{field.number}", _names(field.kind))
         enum = source.constant(f"Enum_{field.number}", field.kind.cls)
-        return f"value.__class__ is {enum} and value in {names}", f"{names}[value]"
+        return f"type(value) is {enum} and value in {names}", f"{names}[value]"
     if kind in RANGES:
         low, high = RANGES[kind]
-        return f"value.__class__ is int and {low} <= value <= {high}", "str(value)" if "64" in kind else "value"
+        return f"type(value) is int and {low} <= value <= {high}", "str(value)" if "64" in kind else "value"
     tests = {
-        "string": "value.__class__ is str and value.isascii()",
-        "bool": "value.__class__ is bool",
+        "string": "type(value) is str and value.isascii()",
+        "bool": "type(value) is bool",
         # Zero takes the long way, which tells -0.0 from the default.
-        "double": "value.__class__ is float and value and -inf < value < inf",
-        "float": "value.__class__ is float and value and -3.4e38 < value < 3.4e38",
+        "double": "type(value) is float and value and -inf < value < inf",
+        "float": "type(value) is float and value and -3.4e38 < value < 3.4e38",
     }
     return tests.get(kind, "False"), "value"
 
@@ -161,7 +161,7 @@ def _whole(field: Field, item: Write) -> Write:
 def _write_list(item: Write, values: Any, depth: int) -> list[Any]:
     out = []
     try:
-        for value in values if values.__class__ is list else sequence(values):
+        for value in values if type(values) is list else sequence(values):
             out.append(item(value, depth))  # noqa: PERF401 - the length of `out` is the index of a failure
     except Invalid as error:
         error.within(f"[{len(out)}]")
@@ -198,7 +198,7 @@ def _item(kind: Kind, options: _Options) -> Write:
             write = _writer_of(cls, options)
         if kind.wrapper:
             value = cls.from_wrapped(value)
-        elif value.__class__ is not cls:
+        elif type(value) is not cls:
             expect(value, cls)
         return write(value, depth - 1)
 

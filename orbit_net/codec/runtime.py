@@ -99,6 +99,8 @@ def write(value: int) -> bytes:
         return BYTES[value]
     if value < 16_384:
         return (value << 1 & 0x7F00 | value & 127 | 128).to_bytes(2, "little")
+    if value < 2_097_152:
+        return (value << 2 & 0x7F0000 | value << 1 & 0x7F00 | value & 127 | 0x8080).to_bytes(3, "little")
     out = bytearray()
     while value > 127:
         out.append(value & 127 | 128)

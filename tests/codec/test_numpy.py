@@ -3,7 +3,6 @@
 import pytest
 
 from orbit_net.codec import Codec
-from orbit_net.codec.json_writer import to_dict
 from orbit_net.errors import EncodeError
 from support.everything.everything.v1 import Lists, Maps, Scalars
 
@@ -17,7 +16,9 @@ def np():
 
 def assert_same(message, plain):
     assert Codec().encode(message, type(message)) == Codec().encode(plain, type(plain))
-    assert repr(to_dict(message)) == repr(to_dict(plain))
+    assert message.to_json() == plain.to_json()
+    assert message == plain
+    assert bool(message) == bool(plain) == ("=" in repr(message))
 
 
 @pytest.mark.parametrize(

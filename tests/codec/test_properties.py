@@ -5,7 +5,9 @@ import re
 from datetime import timedelta
 from unittest import mock
 
+import betterproto2
 import pytest
+from google.protobuf import json_format
 from google.protobuf.internal import api_implementation
 from google.protobuf.unknown_fields import UnknownFieldSet
 from hypothesis import HealthCheck, given, settings
@@ -43,12 +45,26 @@ def test_round_trip(name, data):
     cls, theirs = getattr(ours, name), getattr(google, name)
     message = data.draw(messages(cls))
     encoded = CODEC.encode(message, cls)
-    assert encoded == bytes(message)
+    assert encoded == bytes(message) == betterproto2.Message.__bytes__(message)
     assert CODEC.decode(encoded, cls) == message
     assert cls.parse(encoded) == message
     read = theirs.FromString(encoded)
     assert not len(UnknownFieldSet(read))
     assert CODEC.decode(read.SerializeToString(), cls) == message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["Scalars", "Presence", "Lists"])
+@few
+@given(st.data())
+def test_json_round_trip_through_google(name, data):
+    """Each side reads the JSON of the other as the same message."""
+    cls, theirs = getattr(ours, name), getattr(google, name)
+    message = data.draw(messages(cls))
+    assert cls.from_json(message.to_json()) == message
+    read = json_format.Parse(message.to_json(), theirs())
+    assert cls.parse(read.SerializeToString()) == message
+    assert bytes(cls.from_json(json_format.MessageToJson(read))) == bytes(message)
 
 
 @pytest.mark.slow

@@ -38,6 +38,12 @@ def _verbs(implementation: str, cls: Any) -> tuple[Callable[[Any], bytes], Calla
         if api_implementation.Type() != expected:
             raise RuntimeError(f"google.protobuf runs on {api_implementation.Type()}, not on {expected}")
         return cls.SerializeToString, cls.FromString
+    if implementation == "betterproto2":
+        from orbit_net.message import Message
+
+        # Generated classes override these with our codec. Without them, nested messages use betterproto2's code too.
+        for name in vars(Message).keys() & {"__bytes__", "parse", "load"}:
+            delattr(Message, name)
     return bytes, lambda data: cls().parse(data)
 
 
