@@ -51,6 +51,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 from grpclib.exceptions import ProtocolError as GrpclibProtocolError
 from h2.errors import ErrorCodes
+from multidict import MultiDictProxy
 
 from orbit_net.printable import printable
 
@@ -271,7 +272,10 @@ class RpcError(GRPCError, OrbitError):
     def __reduce__(self) -> tuple[Any, ...]:
         # `unpack` may refer to a channel: the copy gets its result.
         restore, arguments, state = super().__reduce__()
-        return restore, arguments, state | {"_rich": self.rich_details, "_unpack": None}
+        state |= {"_rich": self.rich_details, "_unpack": None}
+        if isinstance(self.trailing_metadata, MultiDictProxy):  # a view cannot be pickled
+            state["trailing_metadata"] = self.trailing_metadata.copy()
+        return restore, arguments, state
 
     def __str__(self) -> str:
         return f"{self.status.name}: {printable(self.message)}" if self.message else self.status.name

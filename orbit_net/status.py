@@ -6,11 +6,12 @@ Sources: the public gRPC documents *statuscodes*, *http-grpc-status-mapping* and
 from __future__ import annotations
 
 from enum import Enum
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from grpclib.const import Status
 from h2.errors import ErrorCodes
+
+from orbit_net.read_only import ReadOnlyDict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,12 +28,12 @@ __all__ = [
     "status_of",
 ]
 
-STATUS_BY_NUMBER: Mapping[int, Status] = MappingProxyType({status.value: status for status in Status})
+STATUS_BY_NUMBER: Mapping[int, Status] = ReadOnlyDict({status.value: status for status in Status})
 
-STATUS_BY_TEXT: Mapping[bytes, Status] = MappingProxyType({b"%d" % status.value: status for status in Status})
+STATUS_BY_TEXT: Mapping[bytes, Status] = ReadOnlyDict({b"%d" % status.value: status for status in Status})
 """``grpc-status`` as it stands on the wire: an integer without leading zeros."""
 
-_HTTP: Mapping[bytes, Status] = MappingProxyType(
+_HTTP: Mapping[bytes, Status] = ReadOnlyDict(
     {
         b"400": Status.INTERNAL,
         b"401": Status.UNAUTHENTICATED,
@@ -45,7 +46,7 @@ _HTTP: Mapping[bytes, Status] = MappingProxyType(
     }
 )
 
-_RESET: Mapping[int, Status] = MappingProxyType(
+_RESET: Mapping[int, Status] = ReadOnlyDict(
     {
         ErrorCodes.NO_ERROR: Status.INTERNAL,
         ErrorCodes.PROTOCOL_ERROR: Status.INTERNAL,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from orbit_net.errors import ConfigurationError
+from orbit_net.read_only import ReadOnlyDict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -41,7 +41,7 @@ class NodeCapabilities:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "addressable_types", tuple(dict.fromkeys(self.addressable_types)))
-        object.__setattr__(self, "tags", MappingProxyType(dict(self.tags)))
+        object.__setattr__(self, "tags", ReadOnlyDict(self.tags))
         if "" in self.addressable_types:
             raise ConfigurationError("NodeCapabilities.addressable_types holds an empty name")
         if self.max_addressables is not None and not 0 <= self.max_addressables < 1 << 32:

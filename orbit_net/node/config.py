@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field, fields
 from ipaddress import ip_address
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net.checks import bad, instance
@@ -21,6 +20,7 @@ from orbit_net.node.mistakes import ConfigurationMistake, ConfigurationMistakes
 from orbit_net.node.sections import MEMORY, DirectorySettings, DrainLimits, NodeSettings, TelemetrySettings
 from orbit_net.node.sources import FILE_VARIABLE, read_settings
 from orbit_net.raft import RaftConfig
+from orbit_net.read_only import ReadOnlyDict
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import ServerSettings
 from orbit_net.transactions import ParticipantConfig, TransactionConfig
@@ -73,7 +73,7 @@ class NodeConfig:
             peers = KEYS[PEERS].kind.read(self.peers)
         except WrongValue as error:
             raise bad(f"NodeConfig.peers{error.item}", error.value, error.allowed) from None
-        object.__setattr__(self, "peers", MappingProxyType(peers))
+        object.__setattr__(self, "peers", ReadOnlyDict(peers))
         mistakes = [ConfigurationMistake(keys[0], text) for keys, text in _contradictions(self._value, frozenset())]
         if mistakes:
             raise ConfigurationMistakes(mistakes)

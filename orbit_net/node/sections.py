@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import MISSING, dataclass, field, fields
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit_net.checks import shown
@@ -26,6 +25,7 @@ from orbit_net.node.kinds import (
     WrongValue,
     is_secret,
 )
+from orbit_net.read_only import ReadOnlyDict
 from orbit_net.security import ClusterSecret, ClusterSecurity
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class _Section:
                 text = "***" if is_secret(one.metadata["kind"]) else shown(error.value, 100)
                 name = f"{type(self).__name__}.{one.name}{error.item}"
                 raise ConfigurationError(f"{name} is {text}; it must be {error.allowed}") from None
-            object.__setattr__(self, one.name, MappingProxyType(checked) if isinstance(checked, dict) else checked)
+            object.__setattr__(self, one.name, ReadOnlyDict(checked) if isinstance(checked, dict) else checked)
 
 
 @dataclass(frozen=True, slots=True)

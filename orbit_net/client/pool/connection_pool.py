@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -24,6 +23,7 @@ from orbit_net.client.resolve import resolver_for
 from orbit_net.deprecation import DeprecatedMember
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 from orbit_net.net import ENVIRONMENT
+from orbit_net.read_only import ReadOnlyDict
 from orbit_net.tasks import Openable, TaskOwner
 
 if TYPE_CHECKING:
@@ -236,7 +236,7 @@ class ConnectionPool(Openable):
             total_requests=tally.started,
             total_errors=tally.errors,
             average_latency_ms=tally.latency * 1_000,
-            endpoints=MappingProxyType(endpoints),
+            endpoints=ReadOnlyDict(endpoints),
         )
 
     def __repr__(self) -> str:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from types import MappingProxyType
 from typing import TYPE_CHECKING
+
+from orbit_net.read_only import ReadOnlyDict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -41,8 +42,8 @@ class EndpointStats:
     connections: tuple[ConnectionStats, ...]
     breaker: BreakerState | None
     error_rate: float = 0.0
-    request_sizes: Mapping[float, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
-    response_sizes: Mapping[float, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
+    request_sizes: Mapping[float, int] = field(default_factory=ReadOnlyDict, hash=False)
+    response_sizes: Mapping[float, int] = field(default_factory=ReadOnlyDict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,4 +57,4 @@ class PoolStats:
     total_requests: int
     total_errors: int
     average_latency_ms: float
-    endpoints: Mapping[str, EndpointStats] = field(default_factory=lambda: MappingProxyType({}))
+    endpoints: Mapping[str, EndpointStats] = field(default_factory=ReadOnlyDict)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe.histogram import SIZES, Histogram
+from orbit_net.read_only import ReadOnlyDict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -84,4 +84,4 @@ class EndpointTraffic:
 
 
 def _by_bound(spread: Histogram) -> Mapping[float, int]:
-    return MappingProxyType(dict(zip((*spread.bounds, inf), spread.counts, strict=True)))
+    return ReadOnlyDict(zip((*spread.bounds, inf), spread.counts, strict=True))

@@ -25,6 +25,9 @@ class _Overall:
     def __mapping__(self) -> Mapping[str, None]:
         return {f"/{health.OVERALL}/": None}
 
+    def __reduce__(self) -> str:
+        return "OVERALL"  # compared by identity, so a copy is the object itself
+
 
 OVERALL: Final = _Overall()
 """The health of the whole server: all checks, unless :class:`Health` is told which."""
