@@ -215,11 +215,9 @@ async def test_security(watched, site):
     assert tls.standard_name.startswith("TLS_")
     served = await watched.told_server()
     [ref] = (await watched.asked.get_server_sockets(v1.GetServerSocketsRequest(served.ref.server_id))).socket_ref
-    from cryptography.x509 import load_der_x509_certificate
-
     theirs = (await watched.told_socket(ref)).security.tls.remote_certificate
-    assert load_der_x509_certificate(theirs).serial_number == site.client.serial
-    assert load_der_x509_certificate(tls.remote_certificate).serial_number == site.server.serial
+    assert theirs == site.client.der
+    assert tls.remote_certificate == site.server.der
 
 
 async def test_pages(watched):

@@ -1,72 +1,30 @@
 """Certificates made for a test: authorities, servers, clients, good and bad."""
 
 import datetime
-import ipaddress
 import os
-import sys
+import secrets
 from pathlib import Path
 
-import pytest
-
-if sys.implementation.name == "pypy":
-    pytest.importorskip("cryptography", reason="cryptography has nothing for this PyPy")
-
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
 from orbit_net.net import TlsConfig
+from support import x509
 
 NOW = datetime.datetime.now(datetime.UTC)
 DAY = datetime.timedelta(days=1)
 HOSTS = ("localhost", "127.0.0.1", "::1")
-_USAGES = (
-    "digital_signature",
-    "content_commitment",
-    "key_encipherment",
-    "data_encipherment",
-    "key_agreement",
-    "key_cert_sign",
-    "crl_sign",
-    "encipher_only",
-    "decipher_only",
-)
-
-
-def _name(common_name):
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
-
-
-def _san(host):
-    if "://" in host:
-        return x509.UniformResourceIdentifier(host)
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
-
-
-def _pem(certificate):
-    return certificate.public_bytes(serialization.Encoding.PEM)
 
 
 class Pair:
     """A certificate with its key; ``serial`` is the number of the certificate."""
 
-    def __init__(self, certificate, key):
-        self.certificate = certificate
-        self.key = key
-        self.serial = certificate.serial_number
-        self.chain = _pem(certificate)
+    def __init__(self, key, **fields):
+        self._key = key
+        self.serial = 1 + secrets.randbits(158)
+        self.der = x509.certificate(serial=self.serial, key=key, **fields)
+        self.chain = x509.pem("CERTIFICATE", self.der)
 
     def key_pem(self, password=None):
         """Return the key as PEM, encrypted if there is a password."""
-        return self.key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.BestAvailableEncryption(password.encode()) if password else serialization.NoEncryption(),
-        )
+        return self._key.pem(password)
 
     def write(self, directory, name="node", *, password=None):
         """Write ``name.crt`` and ``name.key`` and return their paths as arguments of a TlsConfig."""
@@ -81,38 +39,13 @@ class Authority:
     """Signs certificates; ``pem`` is its own."""
 
     def __init__(self, name="test authority"):
-        self._name = _name(name)
-        self._key = ec.generate_private_key(ec.SECP256R1())
-        unsigned = self._builder(self._name, self._key, NOW - 10 * DAY, NOW + 10 * DAY)
-        unsigned = unsigned.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        usage = dict.fromkeys(_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
-        unsigned = unsigned.add_extension(x509.KeyUsage(**usage), critical=True)
-        self.pem = _pem(unsigned.sign(self._key, hashes.SHA256()))
-
-    def _builder(self, subject, key, start, end):
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(start)
-            .not_valid_after(end)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-        )
+        key = x509.Key()
+        self._issuer = {"issuer": name, "issuer_key": key}
+        self.pem = Pair(key, subject=name, start=NOW - 10 * DAY, end=NOW + 10 * DAY, **self._issuer).chain
 
     def issue(self, common_name="node-1", *, hosts=HOSTS, start=NOW - DAY, end=NOW + DAY):
         """Return a new pair that is good for both sides; ``hosts`` None leaves its alternative names out."""
-        key = ec.generate_private_key(ec.SECP256R1())
-        usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-        builder = self._builder(_name(common_name), key, start, end)
-        builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        builder = builder.add_extension(usage, critical=False)
-        if hosts is not None:
-            names = x509.SubjectAlternativeName([_san(host) for host in hosts])
-            builder = builder.add_extension(names, critical=False)
-        return Pair(builder.sign(self._key, hashes.SHA256()), key)
+        return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer)
 
     def expired(self, common_name="node-1", **options):
         """Return a pair whose time is over."""
