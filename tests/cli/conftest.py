@@ -1,18 +1,43 @@
-"""A server for commands."""
+"""A server for commands that is not ours.
+
+Slow tests get one of grpcio, with descriptors from protoc. Other tests run against that in the slow tier, and in the
+quick tier against one of grpclib, with descriptors from our compiler.
+"""
+
+from contextlib import ExitStack
+from functools import cache
 
 import pytest
 
 from support.library import library, write_protoset
 
 
-@pytest.fixture(scope="session")
-def protoset(tmp_path_factory):
-    """The descriptors of what that server has."""
-    return write_protoset(tmp_path_factory.mktemp("descriptors") / "library.protoset")
+def pytest_generate_tests(metafunc):
+    if "peer" in metafunc.fixturenames:
+        pure = [] if metafunc.definition.get_closest_marker("slow") else ["grpclib"]
+        metafunc.parametrize("peer", [*pure, pytest.param("grpcio", marks=pytest.mark.slow)])
 
 
 @pytest.fixture(scope="session")
-def grpcio(protoset):
-    """The target of a server that is not ours, in plain text."""
-    with library(protoset) as target:
-        yield target
+def protoset_of(tmp_path_factory):
+    """Return the descriptor set for a peer, written at the first use."""
+    return cache(lambda peer: write_protoset(tmp_path_factory.mktemp(peer) / "library.protoset", peer))
+
+
+@pytest.fixture(scope="session")
+def server_of(protoset_of):
+    """Return the target of a peer's server, started at the first use."""
+    with ExitStack() as stack:
+        yield cache(lambda peer: stack.enter_context(library(protoset_of(peer), f"--peer={peer}")))
+
+
+@pytest.fixture
+def protoset(protoset_of, peer):
+    """The descriptors of what the server has."""
+    return protoset_of(peer)
+
+
+@pytest.fixture
+def foreign(server_of, peer):
+    """The target of the server, in plain text."""
+    return server_of(peer)

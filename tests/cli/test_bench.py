@@ -1,4 +1,4 @@
-"""``orbit-net bench`` against a server of grpcio that tells of itself."""
+"""``orbit-net bench`` against a server of grpclib or grpcio, with reflection."""
 
 import json
 import re
@@ -12,10 +12,10 @@ LIBRARY = "library.v1.Library"
 
 
 @pytest.fixture
-def bench(grpcio, capsys):
+def bench(foreign, capsys):
     """Run ``bench``, and give the exit status and what was printed."""
 
-    def run(method, *options, target=grpcio):
+    def run(method, *options, target=foreign):
         status = main(["bench", "--plaintext", target, f"{LIBRARY}/{method}", *options])
         printed = capsys.readouterr()
         assert "Traceback" not in printed.err
@@ -83,9 +83,9 @@ def test_mistakes_are_lines(bench, tmp_path):
 @pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_ctrl_c_ends_it_with_the_report(grpcio):
+async def test_ctrl_c_ends_it_with_the_report(foreign):
     """The progress is shown until then, and is gone afterwards."""
-    with Terminal("bench", "--plaintext", grpcio, f"{LIBRARY}/GetBook", "-z", "3600", "-c", "2") as terminal:
+    with Terminal("bench", "--plaintext", foreign, f"{LIBRARY}/GetBook", "-z", "3600", "-c", "2") as terminal:
         await terminal.reads(r"[1-9]\d* calls, .* a second")
         terminal.press("\x03")
         assert await terminal.ended() == 0

@@ -1,4 +1,4 @@
-"""``orbit-net call`` against a server of grpcio that tells of itself."""
+"""``orbit-net call`` against a server of grpclib or grpcio, with reflection."""
 
 import json
 import os
@@ -17,10 +17,10 @@ LIBRARY = "library.v1.Library"
 
 
 @pytest.fixture
-def call(grpcio, capsys):
+def call(foreign, capsys):
     """Run ``call``, and give the exit status and what was printed."""
 
-    def run(method, *options, target=grpcio):
+    def run(method, *options, target=foreign):
         status = main(["call", "--plaintext", target, method, *options])
         printed = capsys.readouterr()
         assert "Traceback" not in printed.err
@@ -234,11 +234,11 @@ def test_nobody_there(call):
 
 
 @pytest.mark.slow
-def test_replies_come_while_requests_are_typed(grpcio):
+def test_replies_come_while_requests_are_typed(foreign):
     """At a terminal, each reply is shown while the input is open; the server's end is the command's."""
     master, slave = pty.openpty()
     program = "import sys; from orbit_net.cli import main; sys.exit(main())"
-    command = [sys.executable, "-c", program, "call", "--plaintext", "--json", grpcio, f"{LIBRARY}/Talk", "-d", "-"]
+    command = [sys.executable, "-c", program, "call", "--plaintext", "--json", foreign, f"{LIBRARY}/Talk", "-d", "-"]
     with subprocess.Popen(command, stdin=slave, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         os.close(slave)
         for text in ("one", "two", "bye"):
@@ -261,11 +261,11 @@ def certificates(tmp_path_factory):
     return folder
 
 
-def test_tls(protoset, certificates, capsys):
+def test_tls(peer, protoset, certificates, capsys):
     """The options are those of grpcurl; what is wrong with a handshake is said."""
     ca, certificate, key = (str(certificates / name) for name in ("ca.crt", "server.crt", "server.key"))
     identity = ["--cert", certificate, "--key", key]
-    with library(protoset, "--certificates", str(certificates), "--mutual") as target:
+    with library(protoset, f"--peer={peer}", "--certificates", str(certificates), "--mutual") as target:
         for options, status, text in (
             (["--cacert", ca, *identity], 0, "Library"),
             (["--insecure", *identity], 0, "Library"),

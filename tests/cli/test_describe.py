@@ -57,13 +57,13 @@ def printed_by(capsys, *arguments, status=0):
     return printed.err if status else printed.out
 
 
-def test_services(grpcio, capsys):
+def test_services(foreign, capsys):
     """Those that the server tells of; the methods of one."""
     services = ["grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection", "library.v1.Library"]
-    assert printed_by(capsys, "list", "--plaintext", grpcio).splitlines() == services
-    assert json.loads(printed_by(capsys, "list", "--plaintext", grpcio, "--json")) == services
+    assert printed_by(capsys, "list", "--plaintext", foreign).splitlines() == services
+    assert json.loads(printed_by(capsys, "list", "--plaintext", foreign, "--json")) == services
     methods = [f"library.v1.Library.{name}" for name in ("AddBooks", "GetBook", "ListBooks", "Talk")]
-    assert printed_by(capsys, "list", "--plaintext", grpcio, "library.v1.Library").splitlines() == methods
+    assert printed_by(capsys, "list", "--plaintext", foreign, "library.v1.Library").splitlines() == methods
 
 
 @pytest.mark.slow
@@ -91,14 +91,14 @@ def test_files(protoset, capsys):
         ),
     ],
 )
-def test_parts(name, text, grpcio, capsys):
+def test_parts(name, text, foreign, capsys):
     """Whatever has a name can be shown."""
-    assert printed_by(capsys, "describe", "--plaintext", grpcio, name) == f"{name} is {text}"
+    assert printed_by(capsys, "describe", "--plaintext", foreign, name) == f"{name} is {text}"
 
 
-def test_a_template(grpcio, capsys):
+def test_a_template(foreign, capsys):
     """``--msg-template`` gives JSON that can be filled in, and sent as it is."""
-    shown = printed_by(capsys, "describe", "--plaintext", grpcio, "--json", "--msg-template", "library.v1.Book")
+    shown = printed_by(capsys, "describe", "--plaintext", foreign, "--json", "--msg-template", "library.v1.Book")
     template = json.loads(shown)["template"]
     assert template == {
         "title": "",
@@ -115,17 +115,17 @@ def test_a_template(grpcio, capsys):
         "weight": 0,
     }
     sent = ["-d", json.dumps(template), "--json"]
-    assert json.loads(printed_by(capsys, "call", "--plaintext", grpcio, "library.v1.Library/AddBooks", *sent)) == {
+    assert json.loads(printed_by(capsys, "call", "--plaintext", foreign, "library.v1.Library/AddBooks", *sent)) == {
         "number": 1,
         "titles": [""],
     }
-    text = printed_by(capsys, "describe", "--plaintext", grpcio, "--msg-template", "library.v1.Note")
+    text = printed_by(capsys, "describe", "--plaintext", foreign, "--msg-template", "library.v1.Note")
     assert text.endswith('\nMessage template:\n{\n  "text": ""\n}\n')
 
 
-def test_json(grpcio, capsys):
+def test_json(foreign, capsys):
     """One line for each."""
-    shown = printed_by(capsys, "describe", "--plaintext", grpcio, "--json").splitlines()
+    shown = printed_by(capsys, "describe", "--plaintext", foreign, "--json").splitlines()
     assert [json.loads(line)["kind"] for line in shown] == ["service"] * 3
 
 
@@ -142,10 +142,10 @@ def test_what_makes_no_sense(arguments, text, capsys):
     assert text in printed_by(capsys, *arguments, status=2)
 
 
-def test_an_unknown_name(grpcio, capsys):
+def test_an_unknown_name(foreign, capsys):
     """The nearest is named."""
-    text = printed_by(capsys, "describe", "--plaintext", grpcio, "library.v1.Nope", status=1)
+    text = printed_by(capsys, "describe", "--plaintext", foreign, "library.v1.Nope", status=1)
     assert text == "orbit-net: there is no library.v1.Nope; did you mean library.v1.Note?\n"
     assert "is a message, and no service" in printed_by(
-        capsys, "list", "--plaintext", grpcio, "library.v1.Note", status=1
+        capsys, "list", "--plaintext", foreign, "library.v1.Note", status=1
     )

@@ -43,17 +43,17 @@ def beside(capsys, before, target, words, command=()):
     ],
     ids=" ".join,
 )
-def test_what_there_is(words, grpcio, protoset, capsys):
+def test_what_there_is(words, foreign, protoset, capsys):
     """By reflection, and from files with their comments."""
-    beside(capsys, ["-plaintext"], [grpcio], words, words[:1])
+    beside(capsys, ["-plaintext"], [foreign], words, words[:1])
     if len(words) > 1 or words == ["list"]:  # several services come in another order
         beside(capsys, ["-protoset", str(protoset)], [], words, words[:1])
 
 
-def test_a_template(grpcio, capsys):
+def test_a_template(foreign, capsys):
     """A message to be filled in; a number that is a double has a point with us."""
     words = ["describe", "library.v1.Note"]
-    beside(capsys, ["-plaintext", "-msg-template"], [grpcio], words, words[:1])
+    beside(capsys, ["-plaintext", "-msg-template"], [foreign], words, words[:1])
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_a_template(grpcio, capsys):
         ("Talk", '{"text": "a"}{"text": "bye"}{"text": "b"}', ["-max-time", "60"]),
     ],
 )
-def test_calls(method, data, options, grpcio, capsys):
+def test_calls(method, data, options, foreign, capsys):
     """All four kinds, and what goes wrong."""
-    ours, theirs = beside(capsys, ["-plaintext", *options, "-d", data], [grpcio], [f"{LIBRARY}/{method}"], ["call"])
+    ours, theirs = beside(capsys, ["-plaintext", *options, "-d", data], [foreign], [f"{LIBRARY}/{method}"], ["call"])
     assert ours.partition("Details")[0] == theirs.partition("Details")[0] or "orbit-net:" in ours

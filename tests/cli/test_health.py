@@ -34,10 +34,10 @@ def ours():
         yield target
 
 
-@pytest.fixture(params=["ours", "grpcio"])
-def target(request):
+@pytest.fixture(params=["ours", "grpclib", pytest.param("grpcio", marks=pytest.mark.slow)])
+def target(request, server_of):
     """The target of a server that serves as a whole, whereas its ``a.Down`` does not."""
-    return request.getfixturevalue(request.param)
+    return request.getfixturevalue("ours") if request.param == "ours" else server_of(request.param)
 
 
 def exit_status(*arguments):

@@ -43,9 +43,10 @@ class Library(Service):
 
 
 @pytest.fixture(scope="module")
-def target(protoset):
+def target(protoset_of):
     """The target of that server."""
-    files = [file.SerializeToString() for file in FileDescriptorSet.FromString(protoset.read_bytes()).file]
+    protoset = FileDescriptorSet.FromString(protoset_of("grpclib").read_bytes())
+    files = [file.SerializeToString() for file in protoset.file]
     services = [Library()]
     with sync.Server([*services, Reflection(services, files=files)], codec=WireCodec()) as server:
         [target] = server.listen("127.0.0.1:0")

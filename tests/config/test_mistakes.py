@@ -508,7 +508,6 @@ async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
 @pytest.mark.parametrize("extra", [[], ["--check"]])
 def test_generated_code_cannot_go_below_a_file(tmp_path, capsys, extra):
     """One line that names the place, and the exit status 1."""
-    pytest.importorskip("grpc_tools")
     (tmp_path / "a.proto").write_text('syntax = "proto3"; package a; message M {}')
     (tmp_path / "file").write_text("")
     arguments = ["gen", "-I", str(tmp_path), "--out", str(tmp_path / "file" / "below"), str(tmp_path / "a.proto")]

@@ -14,9 +14,20 @@ from types import SimpleNamespace
 import anyio
 import anyio.lowlevel
 import pytest
+from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest, CodeGeneratorResponse
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+
+from orbit_net.compiler.frontend import read_protos
+from orbit_net.compiler.inputs import Inputs
 
 PROTOS = Path(__file__).parent / "protos"
 PROTO = "relay/v1/relay.proto"
+MESSAGES = """\
+from google.protobuf import descriptor_pool, message_factory
+
+DESCRIPTOR = descriptor_pool.Default().AddSerializedFile({!r})
+Note, Reply = (message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name[name]) for name in ("Note", "Reply"))
+"""
 
 
 def _protoc(*arguments: str) -> None:
@@ -29,29 +40,49 @@ def _protoc(*arguments: str) -> None:
 
 @pytest.fixture(scope="session")
 def generated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A directory on sys.path: packages generated_betterproto2, generated_betterproto and, by protoc's names, relay."""
+    """A directory on sys.path with the package relay: google.protobuf messages, and what grpclib's plugin writes.
+
+    It is made without protoc, which is compiled.
+    """
     root = tmp_path_factory.mktemp("generated")
-    (new := root / "generated_betterproto2").mkdir()
-    (old := root / "generated_betterproto").mkdir()
-    asynchronous = ["client_generation=async", "server_generation=async"]
-    options = [f"--python_betterproto2_opt={option}" for option in asynchronous]
-    _protoc(f"--python_betterproto2_out={new}", *options)
-    _protoc(f"--python_betterproto_out={old}")
-    _protoc(f"--python_out={root}", f"--grpclib_python_out={root}")
+    [serialized] = read_protos(Inputs((PROTO,), (PROTOS,)))
+    file = FileDescriptorProto.FromString(serialized)
+    request = CodeGeneratorRequest(file_to_generate=[PROTO], proto_file=[file]).SerializeToString()
+    command = [sys.executable, "-c", "from grpclib.plugin.main import main; main()"]
+    response = subprocess.run(command, input=request, stdout=subprocess.PIPE, check=True).stdout
+    [stubs] = CodeGeneratorResponse.FromString(response).file
+    (path := root / stubs.name).parent.mkdir(parents=True)
+    path.write_text(stubs.content, "utf-8")
+    file.ClearField("source_code_info")
+    path.with_name("relay_pb2.py").write_text(MESSAGES.format(file.SerializeToString()), "utf-8")
     sys.path.insert(0, str(root))
     yield root
     sys.path.remove(str(root))
 
 
-@pytest.fixture(scope="session", params=["betterproto2", "betterproto"])
-def relay(request: pytest.FixtureRequest, generated: Path) -> object:
+@pytest.fixture(scope="session")
+def generated_by_betterproto(generated: Path) -> None:
+    """Adds the packages generated_betterproto2 and generated_betterproto. Only for slow tests: it runs protoc."""
+    (new := generated / "generated_betterproto2").mkdir()
+    (old := generated / "generated_betterproto").mkdir()
+    asynchronous = ["client_generation=async", "server_generation=async"]
+    options = [f"--python_betterproto2_opt={option}" for option in asynchronous]
+    _protoc(f"--python_betterproto2_out={new}", *options)
+    _protoc(f"--python_betterproto_out={old}")
+    importlib.invalidate_caches()
+
+
+@pytest.fixture(
+    scope="session", params=[pytest.param(name, marks=pytest.mark.slow) for name in ("betterproto2", "betterproto")]
+)
+def relay(request: pytest.FixtureRequest, generated_by_betterproto: None) -> object:
     """Messages, stub and base that the compiler of betterproto2, or of betterproto 2.0.0b7, made."""
     return importlib.import_module(f"generated_{request.param}.relay.v1")
 
 
 @pytest.fixture(scope="session")
 def plugin(generated: Path) -> SimpleNamespace:
-    """Messages by protoc itself, stub and base by grpclib's plugin."""
+    """Messages of google.protobuf, stub and base by grpclib's plugin."""
     messages = importlib.import_module("relay.v1.relay_pb2")
     services = importlib.import_module("relay.v1.relay_grpc")
     return SimpleNamespace(

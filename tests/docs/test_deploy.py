@@ -218,6 +218,7 @@ def test_the_schema(objects):
         schemas.validate(one, schemas.latest_version(), strict=True)
 
 
+@pytest.mark.slow
 def test_the_configuration_of_each_pod(objects, stateful, pod, tmp_path, monkeypatch, capsys):
     """It is right with the pod's own environment, names all pods, and leaves them the time that they may take."""
     [container] = pod["containers"]
@@ -247,6 +248,7 @@ def test_the_configuration_of_each_pod(objects, stateful, pod, tmp_path, monkeyp
     assert int(stateful["spec"]["template"]["metadata"]["annotations"]["prometheus.io/port"]) == ports["metrics"]
 
 
+@pytest.mark.slow
 def test_what_leads_to_the_pods(objects, stateful, pod):
     """Services, the budget and the probes mean these pods and ports; nodes find each other before they are ready."""
     labels, [container] = stateful["spec"]["template"]["metadata"]["labels"], pod["containers"]
@@ -267,6 +269,7 @@ def test_what_leads_to_the_pods(objects, stateful, pod):
         assert container[probe]["grpc"] == {"port": ports["grpc"], "service": service}
 
 
+@pytest.mark.slow
 def test_the_user_of_the_pods(pod):
     """It is the one of the image, who is not root, and owns the data."""
     [user], security = of_image("USER"), pod["securityContext"]

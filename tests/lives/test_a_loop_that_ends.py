@@ -5,7 +5,6 @@ import gc
 import subprocess
 import sys
 import warnings
-from importlib.util import find_spec
 
 import anyio
 import pytest
@@ -18,13 +17,17 @@ from orbit_net.server import Server
 from orbit_net.testing import ChannelFor
 from support.echo import Echo, EchoStub, RawCodec
 from support.lives import LIVES
+from support.loops import NEEDS_UVLOOP
 from support.patience import HANG
 
 pytestmark = pytest.mark.once
 
-LOOPS = {"asyncio": {"backend": "asyncio"}, "trio": {"backend": "trio"}}
-if find_spec("uvloop"):
-    LOOPS["uvloop"] = {"backend": "asyncio", "backend_options": {"use_uvloop": True}}
+LOOPS = {
+    "asyncio": {"backend": "asyncio"},
+    "trio": {"backend": "trio"},
+    "uvloop": {"backend": "asyncio", "backend_options": {"use_uvloop": True}},
+}
+EACH_LOOP = pytest.mark.parametrize("loop", ["asyncio", "trio", pytest.param("uvloop", marks=NEEDS_UVLOOP)])
 
 TOLD = {
     "ActorNode": "an actor node",
@@ -53,7 +56,7 @@ def told():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("loop", LOOPS)
+@EACH_LOOP
 @pytest.mark.parametrize("name", LIVES)
 def test_each_is_named_once(name, loop, told):
     """Whatever it has opened for itself; and to close it in the next event loop has no effect."""
@@ -68,7 +71,7 @@ def test_each_is_named_once(name, loop, told):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("loop", LOOPS)
+@EACH_LOOP
 def test_it_ends_at_any_step(loop, told):
     """However far what was begun has come: tasks that have not run yet are waited for by nobody."""
 
@@ -86,7 +89,7 @@ def test_it_ends_at_any_step(loop, told):
     }
 
 
-@pytest.mark.parametrize("loop", LOOPS)
+@EACH_LOOP
 def test_handlers_that_wait_are_no_defects(loop, told, caplog):
     """The event loop cancels them, in any order, and nobody is to blame."""
     begun = []

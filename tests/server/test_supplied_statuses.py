@@ -15,8 +15,6 @@ from support.echo import Echo
 from support.memory import in_memory
 from support.settle import assert_no_leaks
 
-grpc = pytest.importorskip("grpc", reason="grpcio is installed for the main interpreter alone")
-
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 RETRYING = {
@@ -49,6 +47,13 @@ class Word(Enum):
     NOWHERE = "nowhere"
 
 
+class Pair(Enum):
+    """A number with a text, as in ``grpc.StatusCode``."""
+
+    OK = (0, "ok")
+    NOT_FOUND = (5, "not found")
+
+
 class Unprintable:
     """Raises wherever it is looked at."""
 
@@ -58,7 +63,7 @@ class Unprintable:
     __eq__ = __hash__ = __str__ = __int__ = __repr__
 
 
-NAMES_NOT_FOUND = [5, Code.MISSING, Word.NOT_FOUND, grpc.StatusCode.NOT_FOUND, http.HTTPStatus.NOT_FOUND]
+NAMES_NOT_FOUND = [5, Code.MISSING, Word.NOT_FOUND, Pair.NOT_FOUND, http.HTTPStatus.NOT_FOUND]
 NAMES_NONE = [
     None,
     "5",
@@ -79,12 +84,18 @@ NAMES_NONE = [
 NO_MESSAGES = [ValueError("x"), 7, b"bytes", ["x"], Unprintable()]
 
 
-@given(st.one_of(st.integers(), st.sampled_from(list(grpc.StatusCode)), st.sampled_from(list(Status))))
+@given(st.one_of(st.integers(), st.sampled_from(list(Pair)), st.sampled_from(list(Status))))
 def test_a_number_is_a_status_if_it_names_one(value):
     """Exactly the numbers of the specification, alone or in grpcio's pairs, and our own members as themselves."""
     number = value.value if isinstance(value, Status) else value.value[0] if isinstance(value, Enum) else value
     expected = Status(number) if 0 <= number <= 16 else None
     assert status_of(value) is expected
+
+
+@pytest.mark.slow
+def test_each_status_code_of_grpcio_is_the_status_of_its_name():
+    grpc = pytest.importorskip("grpc")
+    assert {code.name: status_of(code) for code in grpc.StatusCode} == dict(Status.__members__)
 
 
 @pytest.mark.slow
@@ -174,7 +185,7 @@ async def test_a_message_that_is_no_text(message, status, way, caplog):
 
 
 @pytest.mark.parametrize("way", ["error", "abort"])
-@pytest.mark.parametrize("status", [0, Status.OK, grpc.StatusCode.OK, http.HTTPStatus.OK], ids=repr)
+@pytest.mark.parametrize("status", [0, Status.OK, Pair.OK, http.HTTPStatus.OK], ids=repr)
 async def test_an_error_that_is_ok(status, way, caplog):
     """An error whose status is OK, by whatever name, is a mistake."""
     assert await outcome(ways(status, None)[way], caplog, errors=1) == (Status.UNKNOWN, HIDDEN)

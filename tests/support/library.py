@@ -1,4 +1,4 @@
-"""A server that is not ours: ``library.v1.Library`` by grpcio, as a process of its own (``library_server.py``)."""
+"""A server that is not ours: ``library.v1.Library`` by grpcio or grpclib, as a process (``library_server.py``)."""
 
 from __future__ import annotations
 
@@ -7,18 +7,30 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+
+from orbit_net.compiler.frontend import read_protos
+from orbit_net.compiler.inputs import Inputs
+
 __all__ = ["LIBRARY_PROTO", "library", "write_protoset"]
 
 _HERE = Path(__file__).parent
 LIBRARY_PROTO = _HERE / "library.proto"
 
 
-def write_protoset(path):
-    """Write the descriptors of library.proto and health.proto as protoc does, with comments; return the path."""
-    options = ["--include_imports", "--include_source_info", f"--descriptor_set_out={path}"]
-    folders = [f"-I{_HERE}", f"-I{_HERE.parents[1] / 'protos'}"]
-    files = ["library.proto", "grpc/health/v1/health.proto"]
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *folders, *options, *files], check=True)
+def write_protoset(path, peer):
+    """Write the descriptors of library.proto and health.proto, with comments; return the path.
+
+    For grpcio protoc compiles them, and for grpclib our compiler.
+    """
+    files, folders = ("library.proto", "grpc/health/v1/health.proto"), (_HERE, _HERE.parents[1] / "protos")
+    if peer == "grpcio":
+        options = ["--include_imports", "--include_source_info", f"--descriptor_set_out={path}"]
+        options += [f"-I{folder}" for folder in folders]
+        subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *options, *files], check=True)
+    else:
+        compiled = map(FileDescriptorProto.FromString, read_protos(Inputs(files, folders)))
+        path.write_bytes(FileDescriptorSet(file=compiled).SerializeToString())
     return path
 
 

@@ -4,17 +4,12 @@ from importlib.util import find_spec
 
 import pytest
 
-__all__ = ["LOOPS", "THREE_LOOPS"]
+__all__ = ["LOOPS", "NEEDS_UVLOOP", "THREE_LOOPS"]
 
-LOOPS = [
-    "asyncio",
-    "trio",
-    pytest.param(
-        ("asyncio", {"use_uvloop": True}),
-        id="uvloop",
-        marks=pytest.mark.skipif(find_spec("uvloop") is None, reason="no uvloop here"),
-    ),
-]
+NEEDS_UVLOOP = [pytest.mark.slow, pytest.mark.skipif(find_spec("uvloop") is None, reason="no uvloop here")]
+"""The marks of a case on uvloop, which is compiled."""
+
+LOOPS = ["asyncio", "trio", pytest.param(("asyncio", {"use_uvloop": True}), id="uvloop", marks=NEEDS_UVLOOP)]
 """What anyio's plugin takes for each of them."""
 
 THREE_LOOPS = pytest.mark.parametrize("anyio_backend", LOOPS)

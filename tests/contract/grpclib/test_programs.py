@@ -5,19 +5,20 @@ import re
 import signal
 import subprocess
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 
 import anyio
 import pytest
 
 from orbit_net.grpclib.client import Channel
+from support.loops import NEEDS_UVLOOP
 from support.patience import HANG
 
 pytestmark = pytest.mark.once
 
 HERE = Path(__file__).parent
 PROGRAMS = sorted(path.stem for path in (HERE / "programs").glob("*.py"))
+NEEDS_PROTOC = "betterproto_stubs"
 LOOPS = ["asyncio", "trio"]
 
 
@@ -37,16 +38,19 @@ def main_of(name, *, changed):
     return names["main"]
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program(name, generated, site, monkeypatch):
+@pytest.mark.parametrize("uvloop", [False, pytest.param(True, marks=NEEDS_UVLOOP)], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.slow) if name == NEEDS_PROTOC else name for name in PROGRAMS]
+)
+def test_a_program(name, uvloop, generated, site, monkeypatch, request):
     """It sees the same on grpclib, and on ours on each event loop, of whose words it may use only asyncio's."""
+    if name == NEEDS_PROTOC:
+        request.getfixturevalue("generated_by_betterproto")
     monkeypatch.chdir(site.directory)
     expected = anyio.run(main_of(name, changed=False))
     assert expected
-    uvloop = find_spec("uvloop") is not None
     assert anyio.run(main_of(name, changed=True), backend_options={"use_uvloop": uvloop}) == expected
-    assert anyio.run(main_of(name, changed=True)) == expected
-    if name != "on_asyncio":
+    if name != "on_asyncio" and not uvloop:
         assert anyio.run(main_of(name, changed=True), backend="trio") == expected
 
 
