@@ -1,9 +1,14 @@
-# Every target sets up what it needs in .venv, from the versions in constraints.txt; a second call is fast.
+# Every target sets up what it needs, in pinned versions; a second call is fast. There are two environments:
+#   .venv        pure wheels only (constraints.txt), for gen, demo, test, pure and build
+#   .venv-full   the same packages and the compiled ones (tests/constraints.txt), for all other targets
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
-BIN := .venv/bin
+PURE := .venv/bin
+PURE_PIP := $(PURE)/python -m pip --disable-pip-version-check
+BIN := .venv-full/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
+PINS := -c constraints.txt -c tests/constraints.txt
 # One more than the cores of a small machine: many tests wait for a timer or for another process.
 JOBS ?= 3
 SPREAD = -n $(JOBS) --dist worksteal
@@ -33,167 +38,185 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 gen: .venv/ready ## generate orbit_net/proto from protos, and the messages of the codec tests
-	$(BIN)/python scripts/gen.py
+	$(PURE)/python scripts/gen.py
 
 demo: .venv/installed ## run three nodes under customers, kill one, restart all, lose nothing (DIRECTORY=etcd: beside an etcd)
-	$(BIN)/python scripts/demo.py $(DIRECTORY)
+	$(PURE)/python scripts/demo.py $(DIRECTORY)
 
 demos: demo
-	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(BIN)/python scripts/demo.py etcd; else $(call without,etcd); fi
+	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(PURE)/python scripts/demo.py etcd; else $(call without,etcd); fi
 
-test: .venv/installed ## run the quick tier: one interpreter, no outside program, under two minutes
-	$(BIN)/pytest -q -n 2 --dist worksteal --tier=quick
+test: .venv/installed ## run the quick tier: one interpreter, no compiled package, no outside program, under two minutes
+	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
-test-all: .venv/installed ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
+test-all: .venv/installed .venv-full/installed ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
 	$(MAKE) slow
 	$(MAKE) interop
 	$(MAKE) interpreters
 	$(MAKE) stress
 	@# Each of these keeps one core busy at most.
-	$(MAKE) -j2 sim-raft sim-tx sim-actors invocations conformance pure demos
+	$(MAKE) -j2 sim-raft sim-tx sim-actors invocations conformance pure-check demos
 
-slow: .venv/frameworks .venv/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
-	$(BIN)/pytest -q $(SPREAD) --tier=slow --ignore=tests/interop -m 'not stress'
+slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
+	$(BIN)/pytest -q $(SPREAD) --tier=slow --list-quick=.venv-full/quick-cases --ignore=tests/interop -m 'not stress'
+	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
+	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
+		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases
+	diff .venv/quick-cases .venv-full/quick-cases
 
 # Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
-interpreters: .venv/installed ## run the unit suite on each other CPython that is here
+interpreters: .venv-full/installed ## run the unit suite on each other CPython that is here
 	sh scripts/others.sh $(BIN)/python dist/*.whl -q $(SPREAD) --assert=plain $(UNIT)
 
-coverage: .venv/frameworks .venv/integrations node-tools ## compare the branch coverage of the quick tier with that of all tests
+coverage: .venv-full/frameworks .venv-full/integrations node-tools ## compare the branch coverage of the quick tier with that of all tests
 	sh scripts/coverage.sh $(BIN) $(SPREAD)
 
 flaky: RUNS = 3
-flaky: .venv/installed ## repeat the suite while the machine is busy and processes are stopped at random: RUNS=n SEED=n
+flaky: .venv-full/installed ## repeat the suite while the machine is busy and processes are stopped at random: RUNS=n SEED=n
 	$(BIN)/python scripts/flaky $(RUNS) --seed $(SEED) --keep .flaky
 
-stalls: .venv/installed ## repeat each async test with clocks that jump by a second now and then: SEED=n TESTS=path
+stalls: .venv-full/installed ## repeat each async test with clocks that jump by a second now and then: SEED=n TESTS=path
 	$(BIN)/pytest $(SPREAD) --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
 # What is measured in CPU seconds runs alone: a second worker beside it makes the same work dearer.
-stress: .venv/installed ## flood, overload and kill what can be; measure costs that must not grow
+stress: .venv-full/installed ## flood, overload and kill what can be; measure costs that must not grow
 	$(BIN)/pytest -n 2 --ignore=tests/interop --ignore=tests/chaos --ignore=tests/codec -m stress
 	$(BIN)/pytest tests/chaos tests/codec -m stress
 
-sim-raft: .venv/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
+sim-raft: .venv-full/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
 	$(BIN)/python scripts/sim_raft.py --seed $(SEED) --steps $(STEPS)
 
 sim-tx: RUNS = 50
-sim-tx: .venv/ready ## simulate distributed transactions in bad conditions: SEED=n RUNS=n, a hundred transactions each
+sim-tx: .venv-full/ready ## simulate distributed transactions in bad conditions: SEED=n RUNS=n, a hundred transactions each
 	$(BIN)/python scripts/sim_tx.py --seed $(SEED) --runs $(RUNS)
 
 sim-actors: RUNS = 6
-sim-actors: .venv/ready ## simulate nodes of actors, with each directory, in bad conditions: SEED=n RUNS=n, half a minute of faults each
+sim-actors: .venv-full/ready ## simulate nodes of actors, with each directory, in bad conditions: SEED=n RUNS=n, half a minute of faults each
 	$(BIN)/python scripts/sim_actors.py --seed $(SEED) --runs $(RUNS)
 
-kill-tx: .venv/installed ## kill coordinators and participants of real processes at the worst moments: KILLS=n
+kill-tx: .venv-full/installed ## kill coordinators and participants of real processes at the worst moments: KILLS=n
 	$(BIN)/python scripts/tx_kill.py $(KILLS)
 
 administer: SECONDS = 300
-administer: .venv/installed ## mix the runbook's procedures with kills, on real processes under load: SEED=n SECONDS=n
+administer: .venv-full/installed ## mix the runbook's procedures with kills, on real processes under load: SEED=n SECONDS=n
 	$(BIN)/python scripts/administer.py --seed $(SEED) --seconds $(SECONDS)
 
-chaos: .venv/installed ## cut, pause, kill and damage clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
+chaos: .venv-full/installed ## cut, pause, kill and damage clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
 
-invocations: .venv/installed ## 100,000 invocations over one link that is cut again and again
+invocations: .venv-full/installed ## 100,000 invocations over one link that is cut again and again
 	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/messaging/test_link.py -k random_cuts
 
-lint: .venv/ready ## check style and layout
+lint: .venv-full/ready ## check style and layout
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-types: .venv/installed node-tools ## check types: the source with mypy, the examples with pyright
+types: .venv-full/installed node-tools ## check types: the source with mypy, the examples with pyright
 	$(BIN)/mypy
 	@if [ -e .venv-node/installed ]; then .venv-node/node_modules/.bin/pyright; fi
 
-bench: .venv/installed ## measure against grpclib and grpcio, on PyPy too after make pypy
+bench: .venv-full/installed ## measure against grpclib and grpcio, on PyPy too after make pypy
 	$(BIN)/python scripts/bench.py $(if $(PYPY_BIN),--pypy $(PYPY_BIN))
 
-bench-scale: .venv/installed ## measure what a call costs among thousands of calls, connections, methods
+bench-scale: .venv-full/installed ## measure what a call costs among thousands of calls, connections, methods
 	$(BIN)/python scripts/bench_scale.py
 
-profile: .venv/installed ## show where the time of a call goes: WORK=unary, one-by-one, ping-pong, 1m-unary…
+profile: .venv-full/installed ## show where the time of a call goes: WORK=unary, one-by-one, ping-pong, 1m-unary…
 	$(BIN)/python scripts/profile_calls.py $(WORK)
 
-bench-raft: .venv/installed ## measure Raft on three nodes, beside etcd if it is installed; on PyPy too after make pypy
+bench-raft: .venv-full/installed ## measure Raft on three nodes, beside etcd if it is installed; on PyPy too after make pypy
 	$(BIN)/python scripts/bench_raft.py --output docs/bench/raft.md
 	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_raft.py --output docs/bench/raft-pypy.md)
 
-bench-tx: .venv/installed ## measure distributed transactions with 2 and 5 participants; on PyPy too after make pypy
+bench-tx: .venv-full/installed ## measure distributed transactions with 2 and 5 participants; on PyPy too after make pypy
 	$(BIN)/python scripts/bench_tx.py --output docs/bench/transactions.md
 	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_tx.py --output docs/bench/transactions-pypy.md)
 
-pure: .venv/installed ## prove that client and server run without compiled code
-	$(BIN)/python scripts/pure dist/*.whl
+pure: ## prove that make gen, make test and the README's hello need no compiled code
+	$(MAKE) gen
+	$(MAKE) test
+	$(MAKE) pure-check
 
-frameworks: .venv/frameworks ## run the examples for web frameworks and notebooks
+pure-check: .venv/installed
+	$(PURE)/python scripts/pure dist/*.whl .venv
+
+frameworks: .venv-full/frameworks ## run the examples for web frameworks and notebooks
 	$(BIN)/pytest tests/frameworks
 
-pypy: .venv/installed ## run the tests that depend on the interpreter, and the demo, on PyPy
+pypy: .venv-full/installed ## run the tests that depend on the interpreter, and the demo, on PyPy
 	@pypy=$$(sh scripts/debian.sh pypy); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl pypy "$$pypy" && \
 	.venv-pypy/bin/pytest $(SPREAD) --assert=plain $(PYPY) && \
 	$(PIP) --python .venv-pypy/bin/python install -q -c constraints.txt rich typer && \
 	.venv-pypy/bin/python scripts/demo.py
 
-newest: .venv/installed ## run the unit suite on CPython 3.14: that of PATH, else Debian's
+newest: .venv-full/installed ## run the unit suite on CPython 3.14: that of PATH, else Debian's
 	@python=$$(sh scripts/debian.sh cpython); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl 3.14 "$$python" && \
 	.venv-3.14/bin/pytest $(SPREAD) --assert=plain $(UNIT)
 
-interop: .venv/integrations node-tools ## run the tests against other gRPC implementations
+interop: .venv-full/integrations node-tools ## run the tests against other gRPC implementations
 	@if $(MAKE) -s .venv-tonic/fetched 2> /dev/null; then $(MAKE) -s .venv-tonic/installed; \
 	else $(call without,tonic (needs cargo and its registry)); fi
 	$(BIN)/pytest -q $(SPREAD) tests/interop
 
-conformance: .venv/installed ## run the official protobuf conformance tests
+conformance: .venv-full/installed ## run the official protobuf conformance tests
 	$(BIN)/python scripts/conformance
 
-architecture: .venv/installed ## draw the layers in docs/architecture.md anew
+architecture: .venv-full/installed ## draw the layers in docs/architecture.md anew
 	$(BIN)/pytest -q tests/docs/test_architecture.py -k picture --record
 
-docs: .venv/installed ## make the site of docs/ in site/: no warning, no broken link
-	$(PIP) install -q -c constraints.txt -r scripts/website/constraints.txt
+docs: .venv-full/installed ## make the site of docs/ in site/: no warning, no broken link
+	$(PIP) install -q $(PINS) -r scripts/website/constraints.txt
 	$(BIN)/python -m sphinx -b html -W --keep-going -q docs site
 	@echo "Open site/index.html"
 
 build: .venv/ready ## build the sdist and the wheel into dist
-	$(BIN)/python -m hatchling build --clean
+	$(PURE)/python -m hatchling build --clean
 
-release: .venv/ready ## build what can be uploaded into dist, check it, try it in empty environments
-	$(PIP) install -q -c constraints.txt -r scripts/release/constraints.txt
+release: .venv-full/ready ## build what can be uploaded into dist, check it, try it in empty environments
+	$(PIP) install -q $(PINS) -r scripts/release/constraints.txt
 	$(BIN)/python scripts/release
 
-lock: .venv/ready ## write the newest versions that fit into constraints.txt
-	$(BIN)/python scripts/lock.py
+lock: .venv/ready ## write the newest versions that fit into the constraints files
+	$(PURE)/python scripts/lock.py
 
 clean: ## remove what the other targets made
 	rm -rf .venv .venv-* .pypy .cpython dist site docs/reference .mypy_cache .pytest_cache .ruff_cache .hypothesis .conformance $(TONIC)/Cargo.lock
 
+# pip prefers a compiled wheel where there is one. Only its download command can be restricted to pure ones.
 .venv/ready: constraints.txt scripts/pythons.sh
-	@echo "Installing into .venv, once: some 220 MB, in about a minute on a fast line (make clean removes it)."
+	@echo "Installing pure wheels into .venv, once (make clean removes it)."
 	"$$(sh scripts/pythons.sh main)" -m venv --clear .venv
-	$(PIP) install -q -c constraints.txt pip
-	$(PIP) install -q -r constraints.txt
+	$(PURE_PIP) download -q --only-binary=:all: --platform=any --implementation=py --abi=none --no-deps \
+		-r constraints.txt -d .venv/wheels
+	$(PURE_PIP) install -q --no-compile --no-index --no-deps .venv/wheels/*.whl
+	rm -r .venv/wheels
+	touch $@
+
+.venv-full/ready: .venv/ready tests/constraints.txt
+	@echo "Installing into .venv-full, once: some 300 MB, with compiled packages (make clean removes it)."
+	$(PURE)/python -m venv --clear --without-pip .venv-full
+	$(PURE_PIP) --python $(BIN)/python install -q --no-compile -r constraints.txt -r tests/constraints.txt
 	touch $@
 
 dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	rm -rf dist
-	$(BIN)/python -m hatchling build -t wheel
+	$(PURE)/python -m hatchling build -t wheel
 	touch $@
 
-# Django, Jupyter and the like are larger than all else in .venv, so only the targets that need them install them.
-.venv/frameworks: tests/frameworks/constraints.txt | .venv/installed
-.venv/integrations: tests/interop/constraints.txt | .venv/installed
-.venv/frameworks .venv/integrations:
-	$(PIP) install -q -c constraints.txt -r $<
+# Django, Jupyter and the like are larger than all else in .venv-full, so only the targets that need them install them.
+.venv-full/frameworks: tests/frameworks/constraints.txt | .venv-full/installed
+.venv-full/integrations: tests/interop/constraints.txt | .venv-full/installed
+.venv-full/frameworks .venv-full/integrations:
+	$(PIP) install -q $(PINS) -r $<
 	touch $@
 
 # The tests build them too, but a first build takes longer than a test may.
@@ -219,6 +242,6 @@ node-tools:
 	$(CARGO) build -q --offline --manifest-path $(TONIC)/Cargo.toml
 	touch $@
 
-.venv/installed: dist/wheel
-	$(PIP) install -q --no-deps --force-reinstall dist/*.whl
+.venv/installed .venv-full/installed: %/installed: %/ready dist/wheel
+	$*/bin/python -m pip --disable-pip-version-check install -q --no-deps --force-reinstall dist/*.whl
 	touch $@

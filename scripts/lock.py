@@ -3,10 +3,7 @@
 import json
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
-
-from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parent.parent
 OTHERS = {
@@ -15,16 +12,12 @@ OTHERS = {
     "docs": "scripts/website/constraints.txt",
     "release": "scripts/release/constraints.txt",
 }
-"""What only some targets install, each beside constraints.txt: the dependency group and its file."""
-HEAD = "# The versions that this tree is built and tested with, for CPython 3.11, 3.12 and 3.13 alike (`make lock`).\n"
-PYPY = {"platform_python_implementation": "PyPy", "implementation_version": "7.3.19"}
-
-
-def cpython_only() -> set[str]:
-    """Return the packages of which the unit suite has no version, or another one, on PyPy."""
-    groups = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["dependency-groups"]
-    wanted = map(Requirement, groups["unit"])
-    return {one.name for one in wanted if one.marker and not one.marker.evaluate(PYPY)}
+"""What only some targets install, each on top of the group dev: the dependency group and its file."""
+HEAD = "# The versions in .venv, for CPython 3.11, 3.12 and 3.13 alike; each has a pure wheel (`make lock`).\n"
+MARKERS = {
+    "grpcio-observability": "; sys_platform == 'linux'",
+    "uvloop": "; platform_python_implementation == 'CPython'",
+}
 
 
 def newest(*groups: str) -> list[str]:
@@ -34,10 +27,8 @@ def newest(*groups: str) -> list[str]:
     done = subprocess.run([*command, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     packages = (package["metadata"] for package in json.loads(done.stdout)["install"])
     pins = {package["name"].lower().replace("_", "-"): package["version"] for package in packages}
-    where = dict.fromkeys(cpython_only(), "; platform_python_implementation == 'CPython'")
-    where["grpcio-observability"] = "; sys_platform == 'linux'"
     return [
-        f"{name}=={version}{where.get(name, '')}\n" for name, version in sorted(pins.items()) if name != "orbit-net"
+        f"{name}=={version}{MARKERS.get(name, '')}\n" for name, version in sorted(pins.items()) if name != "orbit-net"
     ]
 
 
@@ -52,9 +43,10 @@ def write(path: str, head: str, pins: list[str], wanted: set[str]) -> None:
 
 
 if __name__ == "__main__":
-    # All groups share one environment, so they are resolved together: grpcio-observability needs one exact grpcio.
-    pins, base = newest("dev", *OTHERS), names(newest("dev"))
-    write("constraints.txt", HEAD, pins, base)
+    # All groups share .venv-full, so they are resolved together: grpcio-observability needs one exact grpcio.
+    pins, pure, dev = newest("dev", *OTHERS), names(newest("pure")), names(newest("dev"))
+    write("constraints.txt", HEAD, pins, pure)
+    write("tests/constraints.txt", "# What .venv-full adds to constraints.txt (`make lock`).\n", pins, dev - pure)
     for group, path in OTHERS.items():
-        head = f"# What the dependency group {group} adds to constraints.txt (`make lock`).\n"
-        write(path, head, pins, names(newest("dev", group)) - base)
+        head = f"# What the dependency group {group} adds to .venv-full (`make lock`).\n"
+        write(path, head, pins, names(newest("dev", group)) - dev)

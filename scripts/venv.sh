@@ -1,6 +1,6 @@
 #!/bin/sh
 # Set up .venv-NAME with what the unit suite needs and the built wheel, or only renew the wheel in it.
-# Usage: venv.sh PYTHON WHEEL NAME INTERPRETER   where PYTHON is that of .venv, whose pip does it.
+# Usage: venv.sh PYTHON WHEEL NAME INTERPRETER   where PYTHON is that of .venv-full, whose pip does it.
 # One interpreter, 3.12, has the oldest versions of the dependencies that pyproject.toml allows; the others the newest.
 set -eu
 
@@ -12,11 +12,12 @@ case $3 in
     3.12) "$python" scripts/oldest.py >"$constraints" ;;
     *) cp constraints.txt "$constraints" ;;
 esac
+cat tests/constraints.txt >>"$constraints"
 
 if cmp -s "$constraints" "$venv/constraints.txt" && "$venv/bin/python" -c '' 2>/dev/null; then
     "$python" -m pip --python "$venv/bin/python" install -q --no-deps --force-reinstall "$wheel"
 else
     "$interpreter" -m venv --clear --without-pip "$venv"
-    "$python" -m pip --python "$venv/bin/python" install -q --no-compile -c "$constraints" --group unit "$wheel"
+    "$python" -m pip --python "$venv/bin/python" install -q --no-compile -c "$constraints" --group unit --group uvloop "$wheel"
     cp "$constraints" "$venv/constraints.txt"
 fi

@@ -44,6 +44,15 @@ def test_each_case_is_in_exactly_one_tier(tmp_path):
     assert {b for b, _ in sample} == {a for _, a in sample} == set("01234")
 
 
+def test_slow_tier_lists_the_cases_that_the_quick_tier_runs(tmp_path):
+    (tmp_path / "test_cases.py").write_text(CASES)
+    collect = [tmp_path, "-p", "support.tiers", "--co", "-q"]
+    run_pytest(*collect, "--tier=slow", f"--list-quick={tmp_path / 'listed'}")
+    quick = re.findall(r"\S+::\S+", run_pytest(*collect, "--tier=quick").stdout)
+    assert quick
+    assert (tmp_path / "listed").read_text().split() == sorted(quick)
+
+
 @pytest.mark.parametrize(
     ("ci", "summary"), [("", "1 skipped, 1 not applicable"), ("true", "1 failed, 1 not applicable")]
 )

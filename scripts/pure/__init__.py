@@ -1,6 +1,7 @@
 """Proves that orbit_net runs without compiled code (``make pure``).
 
-Installs the wheel and what it needs, with trio, into a new environment, from wheels that hold no compiled code. There,
-a server process and a client process talk over loopback TCP, on asyncio and on trio. Each then looks through its own
-modules, and fails if one is compiled and not Python's own.
+Checks that the environment of ``make test`` holds no compiled code. Then installs the wheel with the extras cli and
+trio into a new environment, from pure wheels only, and runs the README's hello there. Last, a server process and a
+client process exchange calls over loopback TCP, on asyncio and on trio. Each fails if it has loaded a compiled module
+that is not Python's own.
 """

@@ -1,4 +1,4 @@
-"""Proves that orbit_net runs without compiled code: ``python scripts/pure WHEEL``."""
+"""Proves that orbit_net runs without compiled code: ``python scripts/pure WHEEL VENV``."""
 
 import sys
 from pathlib import Path

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import argparse
+import re
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from .hello import run_hello
+
 LOOPS = ("asyncio", "trio")
 _ROOT = Path(__file__).resolve().parents[2]
+_PURE_TAG = re.compile(r"^Tag: \S+-none-any$", re.MULTILINE)
 _CONVERSATION = Path(__file__).with_name("conversation.py")
 
 
@@ -17,17 +21,29 @@ def main() -> int:
     """Prove it for the wheel that the arguments name."""
     parser = argparse.ArgumentParser(description="Prove that orbit_net runs without compiled code.")
     parser.add_argument("wheel", type=Path, help="the wheel of orbit_net")
-    return prove(parser.parse_args().wheel)
-
-
-def prove(wheel: Path) -> int:
-    """Install and talk, on both loops; return 0, or end the program with the reason."""
+    parser.add_argument("venv", type=Path, help="the environment of make test")
+    arguments = parser.parse_args()
+    check_environment(arguments.venv)
+    print(f"{arguments.venv} holds no compiled code", flush=True)
     with tempfile.TemporaryDirectory() as directory:
-        python = _environment(Path(directory), wheel.resolve())
+        python = _environment(Path(directory), arguments.wheel.resolve())
+        run_hello(python.parent, Path(directory))
+        print("the README's hello works, from the .proto file on", flush=True)
         for loop in LOOPS:
             _talk(python, loop)
     print(f"a client and a server talked on {' and '.join(LOOPS)}; neither loaded compiled code but Python's own")
     return 0
+
+
+def check_environment(venv: Path) -> None:
+    """Exit if the environment has a shared library, or a package from a wheel that is built for a platform."""
+    wheels = list(venv.rglob("*.dist-info/WHEEL"))
+    if not wheels:
+        sys.exit(f"no packages are installed in {venv}")
+    compiled = [path.parent for path in wheels if not _PURE_TAG.search(path.read_text("utf-8"))]
+    compiled += [path for path in venv.rglob("*") if path.suffix in {".so", ".pyd", ".dylib"}]
+    if compiled:
+        sys.exit(f"compiled code in {venv}: {', '.join(sorted(path.name for path in compiled))}")
 
 
 def _environment(directory: Path, wheel: Path) -> Path:
@@ -36,18 +52,16 @@ def _environment(directory: Path, wheel: Path) -> Path:
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "-q"]
     # For these tags pip takes no wheel that is built for an interpreter, an ABI or a platform.
     pure = ["--only-binary=:all:", "--platform=any", "--implementation=py", "--abi=none"]
-    subprocess.run(
-        [*pip, "download", *pure, f"--dest={wheels}", f"--constraint={_ROOT / 'constraints.txt'}", f"{wheel}[trio]"],
-        check=True,
-    )
+    pins = f"--constraint={_ROOT / 'constraints.txt'}"
+    subprocess.run([*pip, "download", *pure, f"--dest={wheels}", pins, f"{wheel}[cli,trio]"], check=True)
     found = sorted(wheels.iterdir())
-    compiled = [path.name for path in found if not path.name.endswith("-none-any.whl")]
-    if compiled:
-        sys.exit(f"not pure: {', '.join(compiled)}")
     venv = directory / "venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
     python = venv / "bin" / "python"
-    subprocess.run([*pip, f"--python={python}", "install", "--no-index", "--no-deps", *found], check=True)
+    subprocess.run(
+        [*pip, f"--python={python}", "install", "--no-index", "--no-deps", "--no-compile", *found], check=True
+    )
+    check_environment(venv)
     print(f"installed {len(found)} pure wheels: {', '.join(path.name.split('-')[0] for path in found)}", flush=True)
     return python
 

@@ -7,6 +7,9 @@ Each case is in exactly one tier; without the option all cases run. The slow tie
 - of a test with many combinations of parameters, all but a sample in which each value occurs.
 
 The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
+
+The quick tier runs without compiled packages and the slow tier with them, so the unmarked cases of a module must not
+depend on what is installed. ``make slow`` checks this by comparing the files that ``--list-quick`` writes.
 """
 
 from collections import defaultdict
@@ -29,6 +32,7 @@ LOOP = "anyio_backend"
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=["quick", "slow"], help="run one tier of the suite (default: both)")
+    parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -41,6 +45,9 @@ def pytest_collection_modifyitems(config, items):
     if tier is None:
         return
     quick, selected, deselected = quick_cases(items), [], []
+    listing = config.getoption("list_quick")
+    if listing and getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0":  # all xdist workers agree
+        listing.write_text("".join(sorted(f"{item.nodeid}\n" for item in quick)), "utf-8")
     for item in items:
         (selected if (item in quick) == (tier == "quick") else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)

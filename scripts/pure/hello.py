@@ -1,0 +1,53 @@
+"""Runs the README's hello as written, from the .proto file on, except for the address."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+_README = (Path(__file__).resolve().parents[2] / "README.md").read_text("utf-8")
+_FILES = dict(re.findall(r"^```\w+\n(?:#|//) (\S+)\n(.*?)^```", _README, re.DOTALL | re.MULTILINE))
+[_GENERATE] = re.findall(r"^orbit-net gen .*$", _README, re.MULTILINE)
+_TIMEOUT = 60
+
+
+def run_hello(programs: Path, folder: Path) -> None:
+    """Check that the client prints its greeting, and that SIGTERM ends the server with exit status 0.
+
+    Args:
+        programs: The ``bin`` folder of the environment to use.
+        folder: Where the files are written.
+    """
+    path = folder / "socket"
+    for name, text in _FILES.items():
+        (folder / name).write_text(text.replace('"127.0.0.1:50051"', f'"unix:{path}"'), "utf-8")
+    variables = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.defpath}"}
+    variables.pop("PYTHONPATH", None)
+    options = {"cwd": folder, "env": variables}
+
+    subprocess.run(shlex.split(_GENERATE), check=True, timeout=_TIMEOUT, **options)
+    server = subprocess.Popen(["python", "server.py"], **options)
+    try:
+        deadline = time.monotonic() + _TIMEOUT
+        while not _listens(path):
+            assert server.poll() is None, "the server ended"
+            assert time.monotonic() < deadline, "the server did not start"
+            time.sleep(0.01)  # another process: its socket is the only sign of life
+        client = subprocess.run(["python", "client.py"], capture_output=True, text=True, timeout=_TIMEOUT, **options)
+        assert (client.returncode, client.stdout, client.stderr) == (0, "Hello, Ada\n", ""), client
+        server.terminate()
+        assert server.wait(timeout=_TIMEOUT) == 0
+    finally:
+        server.kill()
+        server.wait()
+
+
+def _listens(path: Path) -> bool:
+    """Return whether a server accepts connections at a Unix socket; the file exists a moment earlier."""
+    with socket.socket(socket.AF_UNIX) as client:
+        return client.connect_ex(str(path)) == 0
