@@ -105,8 +105,10 @@ class Schema:
         for name in file.dependency:
             await self._pool(await self._file_called(name))
         try:
+            # protobuf's pure-Python pool builds a file only at its first lookup, and knows no extension of it before.
             self.pool.Add(file)
-        except TypeError as error:
+            self.pool.FindFileByName(file.name)
+        except (KeyError, TypeError) as error:
             self._pooled.discard(file.name)
             raise Failure(f"the descriptors of {file.name} cannot be used: {error}") from error
 
