@@ -59,6 +59,7 @@ def test_what_is_bad_has_a_remedy():
     assert bare == []
 
 
+@pytest.mark.slow
 def test_success_is_quiet():
     """The owner's levels: what has failed is no INFO, and nothing is above ERROR."""
     failures = re.compile(r"\b(fail|failed|not|cannot|lost|refused)\b")
