@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+import struct
 from base64 import b64decode, b64encode
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -212,7 +213,16 @@ def _write_float(kind: str, value: Any) -> float | str:
         return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
     if kind == "float" and abs(float(value)) >= LARGEST_FLOAT:
         raise Broken
-    return value if value.__class__ is int and abs(value) <= 2**53 else float(value)
+    if value.__class__ is int and abs(value) <= 2**53:
+        return value
+    return _shortest(float(value)) if kind == "float" else float(value)
+
+
+def _shortest(value: float) -> float:
+    """Return the number with the fewest digits that is the same 32-bit float: 0.1, not 0.10000000149011612."""
+    bits = struct.pack("<f", value)
+    candidates = (float(f"{value:.{digits}g}") for digits in range(6, 10))
+    return next((one for one in candidates if abs(one) < LARGEST_FLOAT and struct.pack("<f", one) == bits), value)
 
 
 def write_key(kind: str, key: Any) -> str:

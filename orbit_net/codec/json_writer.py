@@ -138,7 +138,6 @@ def _shortcut(source: Source, field: Field) -> tuple[str, str]:
         "bool": "type(value) is bool",
         # Zero takes the long way, which tells -0.0 from the default.
         "double": "type(value) is float and value and -inf < value < inf",
-        "float": "type(value) is float and value and -3.4e38 < value < 3.4e38",
     }
     return tests.get(kind, "False"), "value"
 

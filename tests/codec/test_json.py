@@ -22,6 +22,7 @@ URL = "type.googleapis.com/"
     [
         (Scalars, {"anInt64": "-5", "aUint64": str(2**64 - 1), "anInt32": -1, "someBytes": "/+8=", "aString": "é"}),
         (Scalars, {"aDouble": "NaN", "aFloat": "-Infinity", "colour": "COLOUR_RED", "aBool": True}),
+        (Lists, {"scalars": [{"aFloat": 0.1}, {"aFloat": 3.4028235e38}, {"aFloat": -1.0000001}]}),
         (Presence, {"anInt32": 0, "aString": "", "colour": "COLOUR_UNSPECIFIED", "scalars": {}}),
         (Lists, {"colour": ["COLOUR_RED", 7], "maybe": [""], "scalars": [{}, {"aFloat": 0.5}]}),
         (Maps, {"a": {"-1": 1.5}, "k": {"true": "a", "false": ""}, "o": {"": "-1.500s"}}),
@@ -37,6 +38,7 @@ def test_canonical_form_is_that_of_google(cls, canonical):
     message = cls.from_json(json.dumps(canonical))
     assert json.loads(message.to_json()) == message.to_dict() == canonical
     assert cls.from_dict(canonical) == message
+    assert cls.parse(bytes(message)).to_dict() == canonical
     assert json_format.MessageToDict(getattr(google, cls.__name__).FromString(bytes(message))) == canonical
 
 
