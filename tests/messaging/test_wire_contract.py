@@ -12,7 +12,7 @@ from orbit_net.client import Channel
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.health import OrbitHealthService
-from orbit_net.model import Int64Key, MessageConverter, NodeId, NoKey, StringKey, key_from_text
+from orbit_net.model import Int64Key, MessageConverter, NodeId, NodeLeaseConverter, NoKey, StringKey, key_from_text
 from orbit_net.proto.orbit.shared import (
     AddressableReferenceProto,
     ConnectionInfoRequestProto,
@@ -91,10 +91,12 @@ async def test_row_4_health():
 
 @pytest.mark.parametrize("nanos", [b"\xff\xff\xff\xff\x07", b"\x80\x94\xeb\xdc\x03", b"\xff" * 9 + b"\x01"])
 async def test_row_5_a_bad_timestamp_is_an_error(nanos):
-    """Nanos of 2147483647, 1000000000 and -1 in a lease are refused when it is read; no time is invented."""
+    """Nanos of 2147483647, 1000000000 and -1 in a lease are refused when it is converted; no time is invented."""
     moment = b"\x10" + nanos
-    with pytest.raises(DecodeError, match="nanos"):
-        Codec().decode(b"\x12" + bytes([len(moment)]) + moment, NodeLeaseProto)
+    lease = Codec().decode(b"\x12" + bytes([len(moment)]) + moment, NodeLeaseProto)
+    lease.node_id = NodeIdProto(key="n1", namespace="default")
+    with pytest.raises(DecodeError, match=r"NodeLeaseProto\.expires_at.*nanos"):
+        NodeLeaseConverter.from_proto(lease)
 
 
 async def test_a_message_may_leave_out_who_sends_it_and_whom_it_is_for():
