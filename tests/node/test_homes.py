@@ -166,7 +166,6 @@ async def test_node_without_its_log_refuses_its_accounts_until_the_log_is_back(t
         assert await nodes.balances("b") == FILLED
 
 
-@slow
 @pytest.mark.parametrize(("option", "balance"), [("", INITIAL), ("--backup saved", INITIAL + 5)])
 async def test_accepted_loss_resets_only_the_lost_accounts(tmp_path, capsys, option, balance):
     async with running(tmp_path) as nodes:
@@ -210,7 +209,6 @@ async def test_node_refuses_an_account_of_another_home(tmp_path):
 # --- moving ----------------------------------------------------------------------------------------
 
 
-@slow
 async def test_removal_moves_states_and_history_and_raft_refuses_it_before(tmp_path):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("abc")
@@ -283,7 +281,6 @@ async def test_vote_in_doubt_prevents_a_copy_and_the_node_resumes(tmp_path, monk
         assert set(await nodes.balances("a")) == {INITIAL}
 
 
-@slow
 async def test_calls_that_change_or_copy_state_need_an_operator_or_a_node(tmp_path, monkeypatch):
     async with running(tmp_path, '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
         await nodes.ready("ab")
@@ -386,7 +383,6 @@ async def test_own_state_machine_survives_a_restore_and_a_forced_cluster(tmp_pat
         assert await nodes.cli("members force-new-cluster --config b.toml") == 1, "it is running"
 
 
-@slow
 async def test_transaction_waits_for_a_backup_and_resumes_when_the_caller_disappears(tmp_path):
     async with running(tmp_path) as nodes, anyio.create_task_group() as tasks:
         await nodes.ready("a")
@@ -402,7 +398,6 @@ async def test_transaction_waits_for_a_backup_and_resumes_when_the_caller_disapp
             pass
 
 
-@slow
 async def test_restore_refuses_a_damaged_file_and_a_used_folder(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         await nodes.ready("a")
