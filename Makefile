@@ -67,7 +67,7 @@ slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools g
 	$(BIN)/pytest -q $(SPREAD) --tier=slow --list-quick=.venv-full/quick-cases --ignore=tests/interop -m 'not stress'
 	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
 	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
-		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases
+		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
 	diff .venv/quick-cases .venv-full/quick-cases
 
 # Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Run the unit suite of the built wheel on every other CPython that the machine has, each in a .venv-VERSION.
-# Usage: others.sh PYTHON WHEEL PYTEST-ARGUMENT...   where PYTHON is the interpreter of .venv-full, which has run it already.
+# Usage: others.sh PYTHON WHEEL PYTEST-ARGUMENT...   where PYTHON is that of .venv-full, whose version is left out.
 set -eu
 
 python=$1 wheel=$2

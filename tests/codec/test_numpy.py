@@ -6,7 +6,7 @@ from orbit_net.codec import Codec
 from orbit_net.errors import EncodeError
 from support.everything.everything.v1 import Lists, Maps, Scalars
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 
 @pytest.fixture
