@@ -12,6 +12,8 @@ PINS := -c constraints.txt -c tests/constraints.txt
 # One more than the cores of a small machine: many tests wait for a timer or for another process.
 JOBS ?= 3
 SPREAD = -n $(JOBS) --dist worksteal
+# Keeps the output of parallel targets apart, where make is new enough.
+SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
 SEED ?= 1
 STEPS ?= 1000000
 KILLS ?= 50
@@ -38,7 +40,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -55,13 +57,11 @@ demos: demo
 test: .venv/installed ## run the quick tier: one interpreter, no compiled package, no outside program, under two minutes
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
-test-all: .venv/installed .venv-full/installed ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
-	$(MAKE) slow
-	$(MAKE) interop
-	$(MAKE) interpreters
-	$(MAKE) stress
-	@# Each of these keeps one core busy at most.
-	$(MAKE) -j2 sim-raft sim-tx sim-actors invocations conformance pure-check demos
+# Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
+test-all: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
+	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
+	$(MAKE) -j2 $(SYNC) -o dist/wheel slow interop sim-raft sim-actors invocations pure-check demos floods interpreters
+	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(BIN)/pytest -q $(SPREAD) --tier=slow --list-quick=.venv-full/quick-cases --ignore=tests/interop -m 'not stress'
@@ -85,10 +85,14 @@ stalls: .venv-full/installed ## repeat each async test with clocks that jump by 
 	$(BIN)/pytest $(SPREAD) --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
-# What is measured in CPU seconds runs alone: a second worker beside it makes the same work dearer.
-stress: .venv-full/installed ## flood, overload and kill what can be; measure costs that must not grow
-	$(BIN)/pytest -n 2 --ignore=tests/interop --ignore=tests/chaos --ignore=tests/codec -m stress
-	$(BIN)/pytest tests/chaos tests/codec -m stress
+stress: floods costs ## flood, overload and kill what can be; measure costs that must not grow
+
+floods: .venv-full/installed
+	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/chaos --ignore=tests/codec -m stress
+
+# What is measured in CPU seconds runs alone: other work beside it makes the same work dearer.
+costs: .venv-full/installed
+	$(BIN)/pytest -q tests/chaos tests/codec -m stress
 
 sim-raft: .venv-full/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
 	$(BIN)/python scripts/sim_raft.py --seed $(SEED) --steps $(STEPS)
