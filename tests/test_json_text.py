@@ -60,6 +60,7 @@ def test_what_contains_itself_is_refused():
     assert write_json([[], []]) == "[[],[]]"
 
 
+@pytest.mark.slow
 @given(st.text(alphabet='[]{}",:0123456789.eE+-aNIntfuls \\') | st.text() | st.binary())
 def test_whatever_comes(text):
     """There is a value that Python reads as well, or a ValueError."""

@@ -158,6 +158,7 @@ def _defined(node):
     return []
 
 
+@pytest.mark.slow
 @paths(WRITTEN)
 def test_modules_say_what_they_are(path):
     """Every module has a docstring."""

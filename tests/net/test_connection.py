@@ -160,6 +160,7 @@ async def test_the_peer_breaks_the_protocol(link):
     assert "stream 7" in str(made.connection.error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [anyio.BrokenResourceError(), OSError(104, "Connection reset by peer")])
 @pytest.mark.parametrize("method", ["send", "receive"])
 async def test_errors_of_the_byte_stream(link, method, error, monkeypatch):

@@ -103,6 +103,7 @@ async def test_one_call(client, how):
     assert await watch(Watched(client=client), (10.0, 139.0, how)) == pytest.approx(IDLE, abs=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("client", [True, False])
 async def test_any_calls(client, seed):

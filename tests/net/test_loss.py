@@ -158,6 +158,7 @@ async def test_a_handshake_that_breaks_off(kind, rude):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["send", "receive"])
 @pytest.mark.parametrize("error", [anyio.BrokenResourceError, anyio.ClosedResourceError])
 async def test_a_byte_stream_without_a_system(method, error, monkeypatch):

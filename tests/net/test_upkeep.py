@@ -224,6 +224,7 @@ async def test_a_peer_that_says_nothing(link):
     assert str(connection.error) == "no SETTINGS within 10 s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begun", range(6))
 @pytest.mark.parametrize("chunks", [1, 12])
 async def test_a_process_that_stood_still_reads_before_it_judges(chunks, begun):

@@ -93,6 +93,7 @@ def test_a_wrong_variable(name):
     assert re.fullmatch(rf"\${key.variable}: {re.escape(name)}[^ ]* is .+; it must be .+", mistake)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KEYS)
 def test_an_unknown_neighbour(name, tmp_path):
     """A key that is mistyped is an error which names the one that was meant."""
@@ -100,6 +101,7 @@ def test_an_unknown_neighbour(name, tmp_path):
     assert mistake.endswith(f": {name}x is not known; the nearest is {name}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", KEYS)
 def test_an_unknown_variable(name):
     """So is a variable."""

@@ -127,6 +127,7 @@ async def accepted(code, *, times, disguised):
     return anyio.current_time() - before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM])
 @pytest.mark.parametrize("disguised", [False, True])
 async def test_accepting_pauses_when_the_system_is_exhausted(code, disguised):

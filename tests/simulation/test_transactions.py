@@ -85,6 +85,7 @@ def test_a_broken_promise_is_told_with_the_command_that_repeats_it(monkeypatch):
     assert re.search(r"is not over: .*\nreplay: make sim-tx SEED=\d RUNS=1$", end)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK)
 def test_a_bug_is_seen_at_once(monkeypatch, name):
     """At the first seed."""

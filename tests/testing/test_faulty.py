@@ -128,6 +128,7 @@ async def test_pieces(pair):
     assert [await stream.receive() for _ in range(3)] == [b"ab", b"c", b"d"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", range(0, 400, 7))
 async def test_no_call_hangs_wherever_the_connection_breaks(at):
     """Whatever byte the server's last one is, the calls end, with an answer or as UNAVAILABLE."""

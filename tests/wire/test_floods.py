@@ -114,6 +114,7 @@ def test_rapid_resets_are_counted(name, application, code):
     assert borne(connection, frames) == LIMITS.resets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", CODES)
 @pytest.mark.parametrize("name", RAPID_RESETS)
 def test_resets_of_streams_that_got_data_cost_nothing(name, code):

@@ -204,6 +204,7 @@ def ring_of(names, settings, weight=1.0):
     return Ring.of([(name, weight) for name in names], smallest=smallest, largest=largest, places=settings.places)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gone", range(10))
 def test_a_host_that_leaves_moves_only_its_share(gone):
     """Of ten hosts one leaves: its keys move, to all the others, and no other key does; and back when it returns."""
