@@ -1,4 +1,4 @@
-"""Descriptors from files: sets of them, as protoc writes, and ``.proto`` files, which protoc reads for us."""
+"""Descriptors from files: descriptor sets, as protoc writes them, and ``.proto`` files."""
 
 from __future__ import annotations
 
