@@ -19,7 +19,7 @@ STEPS ?= 1000000
 KILLS ?= 50
 WORK ?= one-by-one
 # Other interpreters run what depends on the interpreter; peers, generators, attacks, tools and long searches run once.
-UNIT := -m 'not once and not stress' --ignore=tests/bench --ignore=tests/benchmark --ignore=tests/chaos --ignore=tests/cli --ignore=tests/compiler --ignore=tests/config --ignore=tests/conformance --ignore=tests/contract --ignore=tests/directory --ignore=tests/interop --ignore=tests/keyspace --ignore=tests/node --ignore=tests/security --ignore=tests/telemetry
+UNIT := -m 'not once and not stress' --ignore=tests/bench --ignore=tests/benchmark --ignore=tests/chaos --ignore=tests/cli --ignore-glob='tests/compat/test_api*' --ignore=tests/compat/test_rolling_upgrade.py --ignore=tests/compiler --ignore=tests/config --ignore=tests/conformance --ignore=tests/contract --ignore=tests/directory --ignore=tests/docs --ignore=tests/interop --ignore=tests/keyspace --ignore=tests/node --ignore=tests/security --ignore=tests/telemetry
 # PyPy runs what its collector, its JIT and its own modules for sockets and TLS can break: the core and the parts that wait.
 # Codecs of others, examples, directories and attacks are the same Python on top of that, and would double the time.
 PYPY := -m 'not stress and (jit or not once)' tests/wire tests/codec tests/model tests/net tests/client tests/server tests/messaging tests/raft
@@ -60,7 +60,7 @@ test: .venv/installed ## run the quick tier: one interpreter, no compiled packag
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
 test-all: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel slow interop sim-raft sim-actors invocations pure-check demos floods interpreters
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop interpreters sim-raft sim-actors invocations pure-check demos
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests

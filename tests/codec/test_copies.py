@@ -98,6 +98,7 @@ def test_cached_hash_is_not_pickled():
 
 
 @pytest.mark.slow
+@pytest.mark.once
 @duplicates
 def test_public_constants_enums_and_default_values(duplicate, monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "scripts")

@@ -576,6 +576,7 @@ def test_moved_module_level_names_are_the_current_objects():
     assert orbit_net.net.Credentials.__name__ == "Credentials"
 
 
+@pytest.mark.once
 def test_short_help_flag_prints_the_help(capsys):
     """``orbit-net -h`` is ``orbit-net --help``."""
     assert main(["--help"]) == 0

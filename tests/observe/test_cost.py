@@ -72,6 +72,7 @@ async def test_metrics_are_cheap():
     assert counted - plain < 17
 
 
+@pytest.mark.once
 async def test_traces_that_are_not_sampled_are_cheap():
     """A call whose caller wants no trace takes a header along, and calls sixteen functions of ours more for it."""
     pytest.importorskip("opentelemetry.sdk")
