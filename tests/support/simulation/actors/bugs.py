@@ -35,7 +35,7 @@ BUGS = {
     ),
     "what runs when the lease is lost goes on": Bug(Activation, "_is_lost", "self._life.cancel()", "pass"),
     "the value of a lost activation is told": Bug(
-        Activation, "_run_turn", "if self._claim is not None and self._is_lost():", "if False:", seed=2
+        Activation, "_run_turn", "if self._claim is not None and self._is_lost():", "if False:", seed=10
     ),
     "a lost activation writes its state once more": Bug(Activation, "_last", "if self._is_lost():", "if False:"),
     "the safe time has no margin": Bug(Membership, "_safe", "(1 - _MARGIN)", "1"),
@@ -46,7 +46,7 @@ BUGS = {
         "incarnation.prolong(self._safe(anyio.current_time()))",
         seed=64,
     ),
-    "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=3),
+    "a lease is renewed only once": Bug(Incarnation, "prolong", "self.until = until", "pass", seed=2),
     "a lost lease is forgotten": Bug(Membership, "_end", "self._old.add(self.incarnation.lease)", "pass"),
     "a new life waits for the lease of the one before": Bug(
         EtcdNodeResolver, "join", "take_over=True", "take_over=False", seed=4
@@ -57,7 +57,7 @@ BUGS = {
     # --- fences and claims
     "the fence is that of the node": Bug(Ownership, "claim", "offset + pair.mod_revision", "incarnation.lease"),
     "an actor given to an earlier life is run": Bug(
-        Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=4
+        Ownership, "claim", "pair is None or pair.lease != incarnation.lease", "pair is None", seed=18
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
@@ -74,10 +74,10 @@ BUGS = {
         Activation, "run", 'await self._last("the release", partial(release, self.reference))', "pass"
     ),
     "a closing actor takes further turns": Bug(
-        Activation, "add", "if self.phase is not Phase.ALIVE:", "if False:", seed=8
+        Activation, "add", "if self.phase is not Phase.ALIVE:", "if False:", seed=16
     ),
     "what came for a closing actor is forgotten": Bug(
-        ActorServer, "_live", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=8
+        ActorServer, "_live", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=2
     ),
     # --- the static directory
     "a stand-in keeps the actors of a node that has returned": Bug(
@@ -94,14 +94,14 @@ BUGS = {
         invoker, "_outcome", "if idempotent and isinstance(error", "if isinstance(error"
     ),
     "a link repeats what may have run": Bug(InFlight, "lost", "pending.idempotent and", "", seed=8),
-    "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:"),
+    "what a lost stream carried is called undelivered": Bug(Link, "_settle", "if drained:", "if True:", seed=5),
     "a repeated invocation is called not carried out": Bug(
         Invoker, "invoke", "may_have_run = may_have_run or pending.may_have_run", "pass"
     ),
     # --- chains and deadlines that travel
     "the chain does not travel": Bug(Invoker, "_attempt", "callers=chain_of(caller)", "callers=()"),
     "the chain is not looked at on its own node": Bug(
-        invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in"
+        invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in", seed=6
     ),
     "the deadline does not travel": Bug(Introduction, "wire", "min(left, _LONGEST)", "_LONGEST"),
     "a method begins though its caller is late": Bug(

@@ -160,7 +160,7 @@ BUGS = {
     "a failed write is taken for done": Bug(Journal, "run", "if raised is not None:", "if False:"),
     "those who wait are forgotten when the log fails": Bug(Journal, "_fail", "self._release()", "pass", seed=10),
     "the owner is not told when the log fails": Bug(
-        TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=21
+        TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=8
     ),
     "who stood still does not know how it ended": Bug(
         TransactionCoordinator, "_commit", 'self._give_up(transaction_id, "its time is up")', "return waiter", seed=62
@@ -176,7 +176,7 @@ BUGS = {
         TransactionCoordinator, "get_transaction_state", "await self._driver.sync()", "pass"
     ),
     "a read is answered before it is durable": Bug(
-        DurableParticipants, "read", "await self._driver.sync()", "pass", seed=4
+        DurableParticipants, "read", "await self._driver.sync()", "pass", seed=14
     ),
     "what was read is not compared": Bug(
         TransactionCoordinator,
@@ -190,7 +190,7 @@ BUGS = {
     "records are not synced": Bug(Segment, "append", "self._file.sync()", "pass"),
     "a checkpoint lacks the votes": Bug(MemoryVoteLog, "load", "tuple(self._votes.values())", "()"),
     "a checkpoint lacks the decisions": Bug(
-        MemoryLog, "records", "(Opened(self._opened), *self._decisions.values())", "(Opened(self._opened),)", seed=9
+        MemoryLog, "records", "(Opened(self._opened), *self._decisions.values())", "(Opened(self._opened),)", seed=4
     ),
     "a checkpoint forgets a record too many": Bug(
         _DiskRecords, "checkpoint", "self._log.number + 1", "self._log.number + 2"
