@@ -196,7 +196,6 @@ def _shortcut(source: Source, field: Field) -> str | None:
         "string": "type(value) is str and value.isascii(): pass",
         "bool": "type(value) is bool: pass",
         "double": "type(value) is float and -inf < value < inf: pass",
-        "float": "type(value) is float and -3.4e38 < value < 3.4e38: pass",
     }.get(kind)
 
 

@@ -112,7 +112,7 @@ def _read_float(kind: str, value: Any, *, python: bool) -> float:
         number = math.inf
     if not abs(number) < (LARGEST_FLOAT if kind == "float" else math.inf):
         raise Invalid(f"the number is out of range for {kind}")
-    return number
+    return float(struct.unpack("<f", struct.pack("<f", number))[0]) if kind == "float" else number
 
 
 def _read_string(value: Any) -> str:
