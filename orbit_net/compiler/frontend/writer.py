@@ -129,7 +129,8 @@ class _Writer:
         if node.span is None or not self._source_info:
             return False
         detached, leading, trailing = comments_of(node)
-        location = self._location(path, node.span[0], node.span[2])
+        first = node.span[0] + bool(getattr(node, "visibility", ""))  # protoc starts after "export" or "local"
+        location = self._location(path, first, node.span[2])
         location += b"".join(delimited(tag, text) for tag, text in ((3, leading), (4, trailing)) if text)
         location += b"".join(delimited(6, text) for text in detached)
         self._locations.append(delimited(1, location))
