@@ -151,11 +151,11 @@ def test_every_reader_says_so(error, read):
 
 @pytest.mark.slow
 def test_nobody_reads_it_otherwise():
-    """There is one function that reads JSON."""
+    """One function reads JSON, except for ProtoJSON, which has rules of its own for duplicate keys and for -0."""
     readers = {
         path.stem
         for path in WRITTEN
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"json_text"}
+    assert readers == {"json_text", "json_reader"}

@@ -120,7 +120,7 @@ def census():
     return Counter(
         type(thing).__qualname__
         for thing in gc.get_objects()
-        if (str(type(thing).__module__).startswith("orbit_net") or isinstance(thing, BaseException))
+        if (str(type(thing).__module__).startswith("orbit_net") or issubclass(type(thing), BaseException))
         and type(thing).__name__ not in REMEMBERED
     )
 

@@ -38,7 +38,7 @@ def run_pytest(folder, *arguments):
 def passed(folder, runner):
     """Run the tests in ``folder`` and return how many have passed; fail unless all have, without a warning."""
     plugin, *settings = runner
-    lines = ["[pytest]", "filterwarnings =", "  error", "  always::ResourceWarning", *settings]
+    lines = ["[pytest]", "markers = slow", "filterwarnings =", "  error", "  always::ResourceWarning", *settings]
     (folder / "pytest.ini").write_text("\n".join(lines), "utf-8")
     done = run_pytest(folder, "-q", "-p", "orbit_net.testing.pytest", "-p", plugin)
     summary = re.search(r"^(\d+) passed(, \d+ skipped)? in .*$", done.stdout, re.MULTILINE)

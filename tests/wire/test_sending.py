@@ -129,7 +129,7 @@ def test_a_stream_without_window_holds_up_nobody():
 def streams_alive():
     """Count the streams that something still refers to."""
     gc.collect()
-    return sum(isinstance(thing, Stream) for thing in gc.get_objects())
+    return sum(issubclass(type(thing), Stream) for thing in gc.get_objects())
 
 
 @pytest.mark.slow
