@@ -29,7 +29,7 @@ class Report:
 
 
 class ReportedParticipants(dict["AddressableReference", "AddressableReference"]):
-    """The mapping ``Report.participants``, which can also be indexed and compared as the tuple that it used to be."""
+    """The mapping ``Report.participants``, which can also be indexed and compared as a tuple."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""What surrounds every call of a key space: authorization, and the status of a failure."""
+"""Authorization and the mapping of failures to statuses, for every call of a key space."""
 
 from __future__ import annotations
 

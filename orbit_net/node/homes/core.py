@@ -56,7 +56,7 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What a node stores about homes.
+    """The stored record of homes of one node.
 
     Args:
         homes: The home of each shard; empty until the nodes have agreed.
@@ -201,7 +201,7 @@ class HomesCore:
     def _unheard(self) -> Set[NodeId]:
         return self.peers - {self.node} - self.views.keys()
 
-    # --- what operators are told -----------------------------------------------------------------
+    # --- diagnostics -----------------------------------------------------------------------------
 
     def difference(self, other: NodeId) -> str | None:
         """Return how the view of another node contradicts this node's, if it does."""

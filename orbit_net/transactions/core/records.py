@@ -133,7 +133,7 @@ class StoredDecisions:
     opened: int = 1
     decisions: Sequence[Decided | Failed] = ()
 
-    # DecisionLog.load() used to return the decisions alone, so this can be read as a sequence of them.
+    # Also readable as a sequence of decisions, for callers that expect a list from DecisionLog.load().
 
     def __len__(self) -> int:
         return len(self.decisions)
@@ -169,7 +169,7 @@ class Stored:
     horizons: Mapping[tuple[NodeId, int], int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        # Horizons used to be keyed by the coordinator alone, which is its log without an ID.
+        # A key that is only a coordinator stands for its log without an ID.
         given: Mapping[Any, int] = self.horizons
         if not all(isinstance(key, tuple) for key in given):
             warn_deprecated("Stored.horizons keyed by coordinator", "(coordinator, log_id)")
