@@ -269,7 +269,7 @@ class Block(Protocol):
         """Cancel what the task waits for in the block. Does not block."""
 
     async def leave(self) -> bool:
-        """End the block: that the task was interrupted is forgotten. False where only that task can do it."""
+        """End the block: that the task was interrupted is forgotten. False if that is not possible from here."""
 
 
 def block_of_this_task() -> Block:
@@ -300,20 +300,24 @@ class _Interruptible:
 
 
 class _Scope:
-    """Trio cancels scopes only, which are held by the task that has entered them."""
+    """Trio cancels scopes only, which the task that has entered them must exit, the innermost first."""
 
-    __slots__ = ("_scope", "_task")
+    __slots__ = ("_nesting", "_scope", "_task")
 
     def __init__(self) -> None:
         self._task = sys.modules["trio"].lowlevel.current_task()
         self._scope = anyio.CancelScope()
         self._scope.__enter__()
+        self._nesting = self._innermost()
+
+    def _innermost(self) -> object:
+        return getattr(self._task, "_cancel_status", None)  # trio has no public way to ask
 
     def interrupt(self) -> None:
         self._scope.cancel()
 
     async def leave(self) -> bool:
-        if self._task is not sys.modules["trio"].lowlevel.current_task():
+        if self._task is not sys.modules["trio"].lowlevel.current_task() or self._innermost() is not self._nesting:
             return False
         self._scope.__exit__(None, None, None)
         return True

@@ -164,3 +164,19 @@ async def test_a_channel_that_is_used_across_tasks():
 
         await in_a_task_of_its_own(open_it)
         assert await EchoStub(opened[0]).unary(b"x") == b"x"
+
+
+@pytest.mark.parametrize("inner", ["timeout", "task group", "block"])
+async def test_closed_from_a_scope_inside_its_own_block(make, inner):
+    """The scopes inside and around the block stay intact."""
+    made = make()
+    with anyio.fail_after(HANG), anyio.CancelScope() as around:
+        async with made, AsyncExitStack() as stack:
+            if inner == "timeout":
+                stack.enter_context(anyio.fail_after(HANG))
+            else:
+                await stack.enter_async_context(anyio.create_task_group() if inner == "task group" else make())
+            await made.aclose()
+        around.cancel()
+        await anyio.sleep_forever()
+    assert around.cancelled_caught
