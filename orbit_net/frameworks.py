@@ -2,13 +2,16 @@
 
 Each function takes what :class:`~orbit_net.tasks.Openable` describes, a channel say, or a function that makes one: an
 application that starts more than once, as it does under a test client, needs a new one each time. They are opened in
-the order given, and closed in the reverse one.
+the order given, and closed in the reverse one. When the application shuts down normally, servers and nodes are drained
+before they are closed.
 """
 
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import anyio
 
 from orbit_net.checks import bad
 from orbit_net.tasks import Openable
@@ -22,6 +25,9 @@ if TYPE_CHECKING:
     Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 __all__ = ["cleanup_ctx", "lifespan", "with_lifespan"]
+
+_MAX_DRAIN: Final = 60.0
+"""Seconds after which a drain is abandoned. That of a server ends after 30; a node waits for its actors."""
 
 
 def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContextManager[Any]]:
@@ -100,4 +106,14 @@ async def _opened(lives: Iterable[Life]) -> AsyncIterator[list[Any]]:
             made = life if isinstance(life, Openable) else life()
             opened.append(await made.open())
             stack.push_async_callback(made.aclose)
+            if hasattr(made, "drain"):
+                await stack.enter_async_context(_draining(made.drain))
         yield opened
+
+
+@asynccontextmanager
+async def _draining(drain: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Drain when the block ends, unless it ends with an exception or a cancellation."""
+    yield
+    with anyio.move_on_after(_MAX_DRAIN):
+        await drain()

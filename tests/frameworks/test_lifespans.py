@@ -8,7 +8,9 @@ import pytest
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.frameworks import cleanup_ctx, lifespan, with_lifespan
+from orbit_net.server import Server, current_call
 from orbit_net.tasks import Openable
+from support.echo import Echo, EchoStub, RawCodec
 
 pytestmark = pytest.mark.anyio
 
@@ -118,3 +120,37 @@ def test_what_cannot_be_opened(give):
         ConfigurationError, match="'localhost:1'; it must be a channel, a server or a node, or what makes"
     ):
         give("localhost:1")
+
+
+@pytest.mark.parametrize("kind", CONTEXTS)
+async def test_call_that_is_open_at_shutdown_is_answered(kind):
+    begun, draining, replies = anyio.Event(), anyio.Event(), []
+
+    class UntilDrained(Echo):
+        async def unary(self, request):
+            current_call().on_drain(draining.set)
+            begun.set()
+            await draining.wait()
+            return request
+
+    async def call(target):
+        async with Channel(target, codec=RawCodec()) as channel:
+            replies.append(await EchoStub(channel).unary(b"answered"))
+
+    server = Server([UntilDrained()], codec=RawCodec())
+    async with anyio.create_task_group() as tasks, CONTEXTS[kind](server):
+        tasks.start_soon(call, *await server.listen("127.0.0.1:0"))
+        await begun.wait()
+    assert replies == [b"answered"]
+
+
+async def test_failed_startup_closes_without_a_drain():
+    class Drainable(Life):
+        async def drain(self):
+            self.seen.append("drained")
+
+    seen = []
+    with pytest.raises(LookupError):
+        async with lifespan(Drainable("a", seen), Life("b", seen, LookupError()))(None):
+            pass
+    assert seen == ["+a", "-a"]
