@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net.checks import shown
 from orbit_net.client.connectivity import Connectivity
 from orbit_net.client.dialing import Dialer, Farewell
+from orbit_net.containment import let_through
 from orbit_net.deprecation import RenamedMember, renamed_keywords
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 from orbit_net.observe.topics import observed
@@ -314,6 +316,9 @@ class Subchannel:
             return error
         except TimeoutError:
             return ConnectError(f"no address of {self._name} within {self._settings.connect_timeout:g} s")
+        except BaseException as error:  # noqa: BLE001 - the calls that wait for this attempt must fail
+            let_through(error)
+            return ConnectError(f"cannot connect to {self._name}: {shown(error)}")
         self._adopt(connection)
         return None
 
