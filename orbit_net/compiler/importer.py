@@ -6,11 +6,12 @@ import hashlib
 import importlib
 import os
 import sys
-import threading
 from importlib.abc import MetaPathFinder, SourceLoader
 from importlib.util import spec_from_loader
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from orbit_net.fork import fork_safe_lock
 
 from .build import compile_protos
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["load_protos"]
 
-_lock = threading.Lock()
+_lock = fork_safe_lock()
 
 
 def load_protos(

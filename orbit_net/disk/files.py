@@ -8,6 +8,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net.disk.exclusion import exclude_others
+from orbit_net.fork import close_in_child
 from orbit_net.privacy import DIRECTORY, FILE, warn_of_readers
 
 if TYPE_CHECKING:
@@ -227,6 +228,10 @@ class _LocalLock:
             os.close(self._descriptor)
             raise
         self._locked = os.fstat(self._descriptor)
+        close_in_child(self)
+
+    def fileno(self) -> int:
+        return self._descriptor
 
     def held(self) -> bool:
         """The lock is on the file, and not on its name: whoever opens the name later may lock another one."""
@@ -236,4 +241,5 @@ class _LocalLock:
             return False
 
     def release(self) -> None:
-        os.close(self._descriptor)
+        descriptor, self._descriptor = self._descriptor, -1
+        os.close(descriptor)

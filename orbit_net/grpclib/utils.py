@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 
 from orbit_net.event_loop import loop_caller, running_loop
+from orbit_net.fork import reset_signal_in_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -50,6 +51,7 @@ def graceful_exit(
         stages = _Stages(servers, sys.exit)
         for number in set(signals):
             loop.add_signal_handler(number, stages.next, number)
+            reset_signal_in_child(number)
         try:
             yield
         finally:
@@ -72,6 +74,8 @@ def _exit_of_trio(servers: Collection[Closable], signals: Collection[int]) -> It
 
     stages = _Stages(servers, leave)
     before = {number: signal.signal(number, lambda number, _: soon(stages.next, number)) for number in set(signals)}
+    for number in before:
+        reset_signal_in_child(number)
     try:
         with scope:
             yield

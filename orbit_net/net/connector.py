@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net.errors import ConnectError
+from orbit_net.fork import close_in_child
 from orbit_net.net.address import TcpAddress, UnixAddress
 from orbit_net.net.happy_eyeballs import interleave, race
 from orbit_net.net.socket import lookup, need_sockets, prepare_socket
@@ -71,6 +72,7 @@ def _family(host: str) -> int | None:
 async def _open(family: int, address: Any, tcp_keepalive: float | None) -> _socket.socket:
     """Connect one socket to one address, and set its options; raises :class:`OSError`."""
     raw = _socket.socket(family, _socket.SOCK_STREAM)
+    close_in_child(raw)
     try:
         raw.setblocking(False)
         while True:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from anyio.abc import SocketAttribute
 
+from orbit_net.fork import close_in_child
 from orbit_net.net.address import TcpAddress
 from orbit_net.net.socket import listen
 
@@ -99,6 +100,7 @@ class SharedAddress:
 def _sockets_of(listeners: list[Listener[SocketStream]]) -> list[socket]:
     sockets: list[socket] = [listener.extra(SocketAttribute.raw_socket) for listener in listeners]
     for raw in sockets:
+        close_in_child(raw)
         # Whether a socket blocks is one thing for all processes, and PyPy lets it as soon as one of them gets it. Then
         # another one, that was about to accept a connection which a third has taken, would wait for the next.
         raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_RCVTIMEO, _AT_ONCE)

@@ -10,6 +10,7 @@ import anyio
 import anyio.lowlevel
 from anyio import abc, wait_writable
 
+from orbit_net.fork import close_in_child
 from orbit_net.net.arrivals import arrivals_of
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class SocketStream(abc.SocketStream):
 
     def __init__(self, connected: _socket.socket) -> None:
         connected.setblocking(False)
+        close_in_child(connected)
         self._socket = connected
         self._closed = False
         self._is_full = False

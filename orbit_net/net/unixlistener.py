@@ -31,6 +31,7 @@ class UnixListener(Listener[SocketStream]):
         self._listener = listener
         self._path = path
         self._file = _identity(path)
+        self._owner = os.getpid()  # a forked child leaves the file to its parent
 
     async def accept(self) -> SocketStream:
         """Wait for the next connection."""
@@ -47,7 +48,7 @@ class UnixListener(Listener[SocketStream]):
         takes its path.
         """
         file, self._file = self._file, None
-        if file is not None and _identity(self._path) == file:
+        if file is not None and self._owner == os.getpid() and _identity(self._path) == file:
             with suppress(OSError):  # the folder may be gone, or read-only by now
                 os.unlink(self._path)
 

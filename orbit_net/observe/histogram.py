@@ -20,8 +20,7 @@ SIZES: Final = (0, *(1_024 << shift for shift in (0, 1, 2, 4, 6, 8, 10, 12, 14, 
 class Histogram:
     """How many values there were up to each of ``bounds``, and above; and their sum.
 
-    Threads may record into one: on CPython no other comes between the reading and the writing of a number, for nothing
-    is called there.
+    Threads that record into the same one need a lock.
     """
 
     __slots__ = ("bounds", "counts", "total")

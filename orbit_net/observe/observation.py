@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 from inspect import iscoroutinefunction
-from threading import RLock
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from orbit_net.checks import bad
+from orbit_net.fork import fork_safe_lock
 from orbit_net.log_gate import OUTAGE, LogGate
 from orbit_net.observe.call_record import log_failure
 from orbit_net.observe.occurrence import Occurrence
@@ -23,7 +23,7 @@ __all__ = ["CallObservation", "Observation", "Observer", "Observers", "observe",
 
 _open: list[Observation] = []
 _asked: list[CallObservation] = []
-_changing: Final = RLock()
+_changing: Final = fork_safe_lock()
 """Taken by one thread more than once where the collector ends a call, whose observer then comes or goes."""
 
 

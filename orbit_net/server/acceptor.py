@@ -11,6 +11,7 @@ import anyio.lowlevel
 from anyio import TypedAttributeProvider
 from anyio.abc import SocketAttribute
 
+from orbit_net.fork import close_in_child
 from orbit_net.log_gate import OUTAGE, LogGate
 from orbit_net.net import SocketStream, UnixListener, peer_of, prepare, prepare_socket
 from orbit_net.observe.topics import observed
@@ -71,6 +72,7 @@ class Acceptor:
         if raw is None:
             tasks.start_soon(self._accept, tasks, listener, scope)
         else:
+            close_in_child(raw)
             tasks.start_soon(self._accept_queued, tasks, listener, raw, scope, stands_in)
 
     def stop(self) -> None:
@@ -129,6 +131,7 @@ class Acceptor:
             # What is refused gets no task and no stream: a flood of connections costs little more than their accepts.
             host = _host(address)
             if self._admit(host):
+                close_in_child(accepted)
                 self.busy += 1
                 tasks.start_soon(self._adopt, accepted, host)
             else:

@@ -14,6 +14,7 @@ import anyio
 from orbit_net.checks import bad, duration
 from orbit_net.errors import ConfigurationError
 from orbit_net.event_loop import is_default_interrupt_handler, is_main_task
+from orbit_net.fork import call_in_child, close_in_child, reset_signal_in_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -58,10 +59,9 @@ async def stop_on_signals(
     """
     seconds = duration("grace", grace, zero=True, endless=True)
     check_thread("stop_on_signals")
-    with anyio.open_signal_receiver(*signals) as received:
-        async for _ in received:
-            await server.drain(seconds)
-            return
+    with SignalWatch(signals) as watch:
+        await watch.wait()
+        await server.drain(seconds)
 
 
 async def serve_until_stopped(
@@ -135,6 +135,9 @@ _before: Final[dict[signal.Signals, Any]] = {}
 _HEARD: Final = 0x80
 """Added to a signal's number where a handler has said it; without, it is the system's."""
 
+call_in_child(_watches.clear)
+call_in_child(_before.clear)
+
 
 def _on_signal(number: int, frame: object) -> None:
     for watch in _watches:
@@ -170,6 +173,8 @@ class SignalWatch:
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
+        close_in_child(self._reader)
+        close_in_child(self._writer)
 
     def __enter__(self) -> Self:
         _watches.append(self)
@@ -178,7 +183,9 @@ class SignalWatch:
             # The first watch takes the place of the handler that was there; a second one would take ours for the
             # program's own.
             if number not in _before:
-                _before[number] = signal.signal(number, _on_signal)
+                before = _before[number] = signal.signal(number, _on_signal)
+                # The SIGINT handler of asyncio or trio would act on the parent's event loop.
+                reset_signal_in_child(number, None if is_default_interrupt_handler(before) else before)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net.fork import close_in_child
 from orbit_net.server.worker_program import CLOSE, DRAIN, FAILED, HELD, SERVING, run_worker
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ class WorkerProcess:
         self._news = news
         self._line, self._theirs = socket.socketpair()
         self._line.setblocking(False)
+        close_in_child(self._line)  # or the worker would not notice that the supervisor has ended
         from multiprocessing import get_context  # noqa: PLC0415 - few programs have workers
 
         arguments = (plan, sockets, self._theirs)

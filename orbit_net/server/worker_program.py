@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
 
+from orbit_net.fork import close_in_child, reset_signal_in_child
+from orbit_net.server.signals import SignalWatch
 from orbit_net.tasks import TaskOwner
 
 if TYPE_CHECKING:
@@ -49,8 +51,11 @@ class WorkerPlan:
 def run_worker(plan: WorkerPlan, sockets: ProcessSockets, line: socket) -> None:
     """Serve until told to end, or until the supervisor at the other end of ``line`` has gone."""
     # Ctrl-C and a terminal that is closed are told to all processes of a program; the supervisor sees to them.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+        reset_signal_in_child(number)
+    for inherited in (line, *sockets.own, *sockets.others):
+        close_in_child(inherited)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD)
     with line:
         try:
@@ -75,10 +80,11 @@ async def _serve(plan: WorkerPlan, sockets: ProcessSockets, line: socket) -> Non
 
 
 async def _hear_signal(told: anyio.Event, *, task_status: anyio.abc.TaskStatus[None]) -> None:
-    with anyio.open_signal_receiver(signal.SIGTERM) as signals:
+    with SignalWatch([signal.SIGTERM]) as watch:
         task_status.started()
         # More than one means no more: whoever ends a group of processes tells the supervisor as well.
-        async for _ in signals:
+        while True:
+            await watch.wait()
             told.set()
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net.observe.call_record import CallObserver
 from orbit_net.observe.histogram import LATENCIES, SIZES, Histogram
 from orbit_net.status import Status
-from orbit_net.telemetry.cells import Cells
+from orbit_net.telemetry.cells import COUNTING, Cells
 from orbit_net.telemetry.instruments import counter, histogram
 
 if TYPE_CHECKING:
@@ -97,16 +97,17 @@ class _Traffic(CallObserver):
     def count_end(self, record: AttemptRecord | CallRecord) -> None:
         """Count what an attempt or a call came to."""
         status = record.status._value_
-        spreads = self.ended_by.get(status)
-        if spreads is None:
-            spreads = self.ended_by[status] = (Histogram(LATENCIES), Histogram(SIZES), Histogram(SIZES))
-        seconds, sent, received = spreads
-        seconds.counts[bisect_left(LATENCIES, record.seconds)] += 1
-        seconds.total += record.seconds
-        sent.counts[bisect_left(SIZES, record.sent_bytes)] += 1
-        sent.total += record.sent_bytes
-        received.counts[bisect_left(SIZES, record.received_bytes)] += 1
-        received.total += record.received_bytes
+        with COUNTING:
+            spreads = self.ended_by.get(status)
+            if spreads is None:
+                spreads = self.ended_by[status] = (Histogram(LATENCIES), Histogram(SIZES), Histogram(SIZES))
+            seconds, sent, received = spreads
+            seconds.counts[bisect_left(LATENCIES, record.seconds)] += 1
+            seconds.total += record.seconds
+            sent.counts[bisect_left(SIZES, record.sent_bytes)] += 1
+            sent.total += record.sent_bytes
+            received.counts[bisect_left(SIZES, record.received_bytes)] += 1
+            received.total += record.received_bytes
 
 
 class _Served(_Traffic):
@@ -130,19 +131,21 @@ class _Made(_Traffic):
     attempt_ended = _Traffic.count_end
 
     def attempt_begun(self, attempt: AttemptRecord) -> None:
-        self.started += 1
+        with COUNTING:
+            self.started += 1
 
     def ended(self, call: CallRecord) -> None:
         if call.last is not None:
             self.count_end(call.last)
         status = call.status._value_
-        seconds = self.calls.get(status)
-        if seconds is None:
-            seconds = self.calls[status] = Histogram(LATENCIES)
-        seconds.counts[bisect_left(LATENCIES, call.seconds)] += 1
-        seconds.total += call.seconds
-        if len(call.attempts) > 1:
-            self._count_repeats(call.attempts[1:])
+        with COUNTING:
+            seconds = self.calls.get(status)
+            if seconds is None:
+                seconds = self.calls[status] = Histogram(LATENCIES)
+            seconds.counts[bisect_left(LATENCIES, call.seconds)] += 1
+            seconds.total += call.seconds
+            if len(call.attempts) > 1:
+                self._count_repeats(call.attempts[1:])
 
     def _count_repeats(self, attempts: Sequence[AttemptRecord]) -> None:
         waits = [attempt.waited for attempt in attempts if attempt.waited is not None]
@@ -174,7 +177,8 @@ class CallMetrics:
             call.observers.append(self._made[call.method, call.target])
         else:
             served = self._served[(call.method,) if call.registered else self._names.unknown(call.method)]
-            served.started += 1
+            with COUNTING:
+                served.started += 1
             call.observers.append(served)
 
     def families(self) -> Iterator[Family]:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
+from orbit_net.fork import fork_safe_lock
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit_net.observe.histogram import Histogram
     from orbit_net.telemetry.instruments import Instrument
 
-__all__ = ["OTHER", "Cells", "Family", "Labels", "Readings", "Tally"]
+__all__ = ["COUNTING", "OTHER", "Cells", "Family", "Labels", "Readings", "Tally"]
 
 Cell = TypeVar("Cell")
 
@@ -18,6 +20,9 @@ Labels: TypeAlias = tuple[str, ...]
 
 OTHER: Final = "other"
 """The label of what has none of its own (gRFC A66)."""
+
+COUNTING: Final = fork_safe_lock()
+"""Held while a number changes: event loops in several threads share the cells, and ``+=`` is not atomic."""
 
 
 class Tally:
@@ -50,13 +55,14 @@ class Cells(dict[Labels, Cell]):
 
     def __missing__(self, key: Labels) -> Cell:
         labels = key if self._fold is None else self._fold(key)
-        if labels not in self.by_labels and len(self.by_labels) >= self._most:
-            labels = (OTHER,) * len(key)
-        cell = self.by_labels.get(labels)
-        if cell is None:
-            cell = self.by_labels[labels] = self._make(labels)
-        if len(self) < self._most:
-            self[key] = cell
+        with COUNTING:
+            if labels not in self.by_labels and len(self.by_labels) >= self._most:
+                labels = (OTHER,) * len(key)
+            cell = self.by_labels.get(labels)
+            if cell is None:
+                cell = self.by_labels[labels] = self._make(labels)
+            if len(self) < self._most:
+                self[key] = cell
         return cell
 
 

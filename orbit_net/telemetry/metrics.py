@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from orbit_net.checks import whole
+from orbit_net.fork import reset_in_child
 from orbit_net.observe import TransactionPhase, observe
 from orbit_net.observe.observation import observe_calls
 from orbit_net.telemetry import (
@@ -68,10 +69,21 @@ class Metrics:
     ) -> None:
         whole("max_series", max_series, 1)
         self._names = CallNames(targets, methods)
-        self._calls = CallMetrics(max_series, self._names)
-        self._tallies = Tallies(_RARE, max_series)
-        self._transactions = TransactionMetrics(self._tallies)
+        self._max_series = max_series
         self._observations: list[Observation | CallObservation] = []
+        self._reset()
+        reset_in_child(self, Metrics._reset)
+
+    def _reset(self) -> None:
+        """Count from zero. A forked child does, or each of its parent's calls would be reported twice."""
+        was_open = bool(self._observations)
+        if was_open:
+            self.close()
+        self._calls = CallMetrics(self._max_series, self._names)
+        self._tallies = Tallies(_RARE, self._max_series)
+        self._transactions = TransactionMetrics(self._tallies)
+        if was_open:
+            self.open()
 
     def open(self) -> Self:
         """Begin to count; no effect while it counts."""

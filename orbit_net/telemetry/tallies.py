@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit_net.observe.histogram import Histogram
-from orbit_net.telemetry.cells import Cells, Tally
+from orbit_net.telemetry.cells import COUNTING, Cells, Tally
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -31,7 +31,8 @@ class Tallies:
 
     def add(self, instrument: Instrument, *labels: str, number: float = 1) -> None:
         """Count one more, or change a gauge by ``number``."""
-        self._numbers[instrument][labels].number += number
+        with COUNTING:
+            self._numbers[instrument][labels].number += number
 
     def set(self, instrument: Instrument, *labels: str, number: float) -> None:
         """Have a gauge say ``number``."""
@@ -39,7 +40,8 @@ class Tallies:
 
     def record(self, instrument: Instrument, *labels: str, value: float) -> None:
         """Count a value of a histogram."""
-        self._spreads[instrument][labels].record(value)
+        with COUNTING:
+            self._spreads[instrument][labels].record(value)
 
     def forget_gauges(self) -> None:
         """Forget how things are: nobody tells any more how they change."""

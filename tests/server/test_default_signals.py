@@ -6,7 +6,7 @@ import signal
 import anyio
 import pytest
 
-from orbit_net.server import Server
+from orbit_net.server import Server, stop_on_signals
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INHERITED = "orbit_net.server.signals._STARTED_IGNORING_SIGINT"
@@ -88,3 +88,21 @@ def test_native_asyncio_task_watches_none():
 def test_loop_in_another_thread_watches_none(anyio_backend):
     with anyio.from_thread.start_blocking_portal(anyio_backend) as portal:
         assert portal.call(watched) == set()
+
+
+def test_stop_on_signals_needs_no_signal_support_from_the_loop():
+    """Asyncio's event loops on Windows have none."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        def add_signal_handler(self, *_):
+            raise NotImplementedError
+
+    async def main():
+        async with Server([]) as server, anyio.create_task_group() as tasks:
+            tasks.start_soon(stop_on_signals, server)
+            await anyio.wait_all_tasks_blocked()
+            signal.raise_signal(signal.SIGTERM)
+            await server.wait_closed()
+        return signal.getsignal(signal.SIGTERM)
+
+    assert anyio.run(main, backend_options={"loop_factory": Loop}) == signal.SIG_DFL

@@ -16,6 +16,7 @@ RANKS = {
     "deprecation": 0,
     "event_loop": 0,
     "extras": 0,
+    "fork": 0,
     "json_text": 0,
     "late_names": 0,
     "log_gate": 0,
