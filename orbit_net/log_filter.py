@@ -9,14 +9,15 @@ from __future__ import annotations
 import logging
 import re
 import traceback
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.printable import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
-__all__ = ["HIDDEN", "LOGGERS", "PrintableRecords", "filter_logs", "without_secrets"]
+__all__ = ["HIDDEN", "LOGGERS", "PrintableRecords", "avoid_locked_handlers", "filter_logs", "without_secrets"]
 
 HIDDEN: Final = "***"
 """What stands in the place of a secret."""
@@ -45,6 +46,8 @@ LOGGERS: Final = (
     "orbit_net.transactions",
 )
 """All that the package logs to: a filter holds for the records of its own logger, and not for those below it."""
+_HANDLER_WAIT: Final = 0.05
+"""Seconds after which a logging handler that another thread is using counts as locked."""
 
 
 class PrintableRecords(logging.Filter):
@@ -71,6 +74,36 @@ def filter_logs() -> None:
     records = PrintableRecords()
     for name in LOGGERS:
         logging.getLogger(name).addFilter(records)
+
+
+def avoid_locked_handlers(starter: Callable[[], Callable[..., object] | None]) -> None:
+    """Keep the event loop of blocking calls from waiting for a handler: one that makes such a call holds its lock.
+
+    In that loop, ``starter()`` returns a function that starts a thread, which then logs the record. Elsewhere it
+    returns None.
+    """
+
+    def log_here(record: logging.LogRecord) -> bool:
+        start = starter()
+        if start is None or not _has_locked_handler(logger := logging.getLogger(record.name), record.levelno):
+            return True
+        with suppress(RuntimeError):  # without a thread the record is lost
+            start(logger.callHandlers, record)
+        return False
+
+    for name in (*LOGGERS, "asyncio"):
+        logging.getLogger(name).addFilter(log_here)
+
+
+def _has_locked_handler(logger: logging.Logger | None, level: int) -> bool:
+    while logger is not None:
+        for handler in logger.handlers:
+            if handler.lock is not None and level >= handler.level:
+                if not handler.lock.acquire(timeout=_HANDLER_WAIT):
+                    return True
+                handler.lock.release()
+        logger = logger.parent if logger.propagate else None
+    return False
 
 
 def without_secrets(text: str) -> str:

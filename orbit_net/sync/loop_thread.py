@@ -8,17 +8,19 @@ for a thread that it has not got.
 from __future__ import annotations
 
 import atexit
-import os
 import sys
+import threading
 from contextlib import suppress
-from threading import Event, RLock, Thread, get_ident
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import anyio
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.event_loop import loop_caller, spawner
+from orbit_net.fork import call_in_child, fork_safe_lock
+from orbit_net.log_filter import avoid_locked_handlers
 from orbit_net.sync.operation import Operation
+from orbit_net.sync.threads import Threads
 from orbit_net.tasks import Signal
 
 if TYPE_CHECKING:
@@ -37,17 +39,29 @@ _LAST_WORDS: Final = 3.0
 class LoopThread:
     """A thread with an event loop, which is asyncio's; :func:`loop_thread` has the one of the process."""
 
+    last_started: ClassVar[LoopThread | None] = None
+
     def __init__(self) -> None:
         self._operations: dict[Operation[Any], object] = {}
         self._residents: dict[Openable, object] = {}
         self._call: Callable[..., object] | None = None
         self._spawn: Callable[..., object] | None = None
-        self._begun = Event()
+        self._begun = threading.Event()
         self._ending = Signal()
         self._gone: str | None = None
         self._abandoned = False
-        self._thread = Thread(target=self._live, name="orbit_net.sync", daemon=True)
-        self._thread.start()
+        self.threads = Threads()
+        self._ident: int | None = None
+        self._alive = self.threads.new_lock()
+
+    def start(self) -> None:
+        """Start the thread. Raises :class:`ConfigurationError` if that is not possible."""
+        self._alive.acquire()
+        try:
+            self.threads.start(self._live)
+        except RuntimeError as error:
+            self.abandon(f"no thread can be started: {error}")
+            raise ConfigurationError(f"no thread can be started for blocking calls: {error}") from error
 
     @property
     def gone(self) -> str | None:
@@ -58,6 +72,11 @@ class LoopThread:
     def abandoned(self) -> bool:
         """Whether another one is to take its place; not so at the end of the program."""
         return self._abandoned
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in this thread."""
+        return self.threads.get_ident() == self._ident
 
     # --- called by other threads -----------------------------------------------------------------
 
@@ -73,7 +92,7 @@ class LoopThread:
         cancelled, and then ``interrupted()`` is called there. Raises :class:`ConfigurationError` in the thread of the
         loop itself, which would wait for itself, and when the loop is gone.
         """
-        operation = Operation(function, args)
+        operation = Operation(function, args, self.threads)
         try:
             self.begin(operation)
             operation.wait()
@@ -87,7 +106,7 @@ class LoopThread:
 
         A signal may raise between any two steps here, so nothing is to begin that the caller does not know already.
         """
-        if get_ident() == self._thread.ident:
+        if self.is_current:
             raise ConfigurationError(
                 "a blocking call cannot be made in the event loop of orbit_net.sync itself, where interceptors, codecs "
                 "and handlers run: await the calls of orbit_net.client there"
@@ -159,10 +178,15 @@ class LoopThread:
     # --- its life --------------------------------------------------------------------------------
 
     def _live(self) -> None:
+        self._ident = self.threads.get_ident()
+        LoopThread.last_started = self
         try:
-            anyio.run(self._serve)
+            self.threads.run_loop(self._serve)
         except BaseException as error:  # noqa: BLE001 - those who wait are told
             self.abandon(f"it has failed by {error!r}")
+        finally:
+            self._ident = None
+            self._alive.release()
 
     async def _serve(self) -> None:
         self._spawn = spawner()
@@ -179,7 +203,7 @@ class LoopThread:
         """Close all that lives here, and end the thread: for the end of the program."""
         with suppress(ConfigurationError):
             self.call_soon(self._end)
-        self._thread.join(2 * _LAST_WORDS)
+            self._alive.acquire(timeout=2 * _LAST_WORDS)
 
     def _end(self) -> None:
         self._gone = "the program ends"
@@ -201,7 +225,7 @@ def _in_asyncio(function: Callable[..., object], args: tuple[Any, ...]) -> None:
     function(*args)
 
 
-_starting = RLock()  # a signal may come while it is held, and its handler make a call
+_starting: Final = fork_safe_lock()  # reentrant: a signal may come while it is held, and its handler make a call
 _current: LoopThread | None = None
 _lost: Final[list[LoopThread]] = []
 """Those of the processes that this one was forked from. They are kept: what they have in hand would say goodbye to its
@@ -221,28 +245,64 @@ def _begin() -> LoopThread:
     global _current
     with _starting:
         if _current is None or _current.abandoned:  # else another thread was first
-            try:
-                _current = LoopThread()
-            except RuntimeError as error:
-                raise ConfigurationError(f"no thread can be started for blocking calls: {error}") from error
+            if sys.is_finalizing():
+                raise ConfigurationError("there is no event loop for a blocking call: the program ends")
+            thread = LoopThread()
+            thread.start()
+            _current = thread
         return _current
 
 
-@atexit.register
+def _thread_starter() -> Callable[..., object] | None:
+    thread = LoopThread.last_started
+    return thread.threads.start if thread is not None and thread.is_current else None
+
+
+class _Exit:
+    """Ends the loop after all ``atexit`` hooks, since any of them may make calls: that of :mod:`logging` does.
+
+    No hook can ask to run last. But CPython releases the hooks after it has called them all, while threads still run.
+    """
+
+    _exiting = False
+
+    def __call__(self) -> None:
+        global _current
+        if sys.implementation.name == "cpython":
+            self._exiting = True
+        else:
+            _end()
+            _current = None  # a later hook starts another loop, in which its channel connects again
+
+    def __del__(self) -> None:
+        if self._exiting:
+            _end()
+
+
 def _end() -> None:
     if _current is not None:
         with suppress(KeyboardInterrupt):  # who is in such a hurry gets no goodbye
             _current.end()
 
 
+def _start_before_exit() -> None:
+    with suppress(ConfigurationError):
+        loop_thread()
+
+
 def _after_fork() -> None:
-    global _current, _starting
-    _starting = RLock()  # the old one may be held by a thread that is not here
+    global _current
     if _current is not None:
         _lost.append(_current)
+        _current.threads.freeze()
         _current.abandon("it belongs to the process that this one was forked from; begin anew")
         _current = None
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+avoid_locked_handlers(_thread_starter)
+atexit.register(_Exit())
+call_in_child(_after_fork)
+if sys.version_info[:2] == (3, 12):
+    # This version starts no thread in an atexit hook, where a program may make its first call.
+    with suppress(RuntimeError):  # imported while the program exits
+        threading._register_atexit(_start_before_exit)  # type: ignore[attr-defined]  # noqa: SLF001

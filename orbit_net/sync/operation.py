@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from threading import Lock, get_ident, main_thread
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import anyio
 import anyio.from_thread
@@ -16,13 +15,11 @@ from orbit_net.event_loop import is_over
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from orbit_net.sync.threads import Threads
+
 __all__ = ["Operation"]
 
 Result = TypeVar("Result")
-
-_TURN: Final = 0.1
-"""Seconds that the main thread waits in one go. Ctrl-C interrupts a wait for a lock, but not one that begins at the
-same moment, and none on Windows: there it is noticed between two turns."""
 
 
 class Operation(Generic[Result]):
@@ -31,12 +28,24 @@ class Operation(Generic[Result]):
     Made and awaited by one thread, and carried out by the loop of another, in a copy of the first one's context.
     """
 
-    __slots__ = ("_args", "_cancelled", "_done", "_error", "_function", "_lock", "_result", "_scope", "_seconds")
+    __slots__ = (
+        "_args",
+        "_cancelled",
+        "_done",
+        "_error",
+        "_function",
+        "_lock",
+        "_result",
+        "_scope",
+        "_seconds",
+        "_threads",
+    )
 
-    def __init__(self, function: Callable[..., Awaitable[Result]], args: tuple[Any, ...]) -> None:
+    def __init__(self, function: Callable[..., Awaitable[Result]], args: tuple[Any, ...], threads: Threads) -> None:
         self._function = function
         self._args = args
-        self._lock = Lock()
+        self._threads = threads
+        self._lock = threads.new_lock()
         self._lock.acquire()
         self._done = False
         self._seconds = _seconds_left()
@@ -48,9 +57,7 @@ class Operation(Generic[Result]):
 
     def wait(self) -> None:
         """Wait for the end. Raises only what a signal does."""
-        turn = _TURN if get_ident() == main_thread().ident else -1  # the others get no signals
-        while not self._lock.acquire(timeout=turn):
-            pass
+        self._threads.acquire(self._lock)
 
     def result(self) -> Result:
         """Return or raise what has come of it, once."""

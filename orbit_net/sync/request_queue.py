@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Generator
 from contextlib import suppress
 from contextvars import copy_context
-from threading import Thread
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from orbit_net.errors import ConfigurationError
@@ -109,7 +108,7 @@ class RequestThread(RequestQueue[Request]):
 
     def __aiter__(self) -> Self:
         # A daemon: an iterable that waits for something must not keep the program from its end.
-        Thread(target=self._context.run, args=(self._run,), name="orbit_net.sync requests", daemon=True).start()
+        self._thread.threads.start(self._context.run, self._run)
         return self
 
     def _run(self) -> None:

@@ -114,7 +114,7 @@ class Stub:
             finally:
                 await queue.aclose()  # or this thread would wait for room in vain
 
-        operation = Operation(tell, ())
+        operation = Operation(tell, (), thread.threads)
         try:
             thread.begin(operation)
             queue.feed(requests)

@@ -1,18 +1,12 @@
 """Signals, forks and the end of a program, each in a process of its own: who blocks there is never left alone."""
 
 import os
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from support.patience import HANG
+from support.programs import output_of
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
-
-FORKS = "ignore:This process"
-"""Python 3.12 and newer warn of each fork of a process that has threads."""
 
 HEAD = """
 import gc, os, signal, sys, threading, time
@@ -44,20 +38,9 @@ class Slow(Echo):
 """
 
 
-def run(program, *, first=""):
+def run(program):
     """Return what a program prints; it must end well, and have nothing to complain of."""
-    tests = str(Path(__file__).parents[1])
-    path = os.pathsep.join([tests, *filter(None, [os.environ.get("PYTHONPATH")])])
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-W", FORKS, "-c", first + HEAD + program],
-        capture_output=True,
-        text=True,
-        timeout=HANG,
-        check=False,
-        env=os.environ | {"PYTHONPATH": path},
-    )
-    assert (done.returncode, done.stderr) == (0, "")
-    return done.stdout.split()
+    return output_of(HEAD + program)
 
 
 def test_ctrl_c_ends_a_call_that_waits():
@@ -191,24 +174,22 @@ threading.Thread(target=work).start()
 
 
 def test_a_call_after_the_end_is_refused():
-    """What a program does in its last moments, after the loop has ended, gets an error."""
-    # The first that is registered is the last that is called.
-    first = """
-import atexit
-@atexit.register
-def late():
-    try:
-        stub.unary(b"x")
-    except ConfigurationError as error:
-        print(str(error).replace(" ", "-"))
-"""
+    """A finalizer that runs after the last atexit hook gets an error: threads no longer run then."""
     program = """
+class Late:
+    def __del__(self, refused=ConfigurationError, write=os.write):
+        try:
+            self.stub.unary(b"x")
+        except refused as error:
+            write(1, str(error).replace(" ", "-").encode())
+
 server = sync.Server([Echo()], codec=RawCodec())
 [target] = server.listen("127.0.0.1:0")
-stub = BlockingEchoStub(sync.Channel(target, codec=RawCodec()))
-stub.unary(b"x")
+sys.last_value = Late()  # the first thing that the interpreter drops
+sys.last_value.stub = BlockingEchoStub(sync.Channel(target, codec=RawCodec()))
+sys.last_value.stub.unary(b"x")
 """
-    assert run(program, first=first) == ["there-is-no-event-loop-for-a-blocking-call:-the-program-ends"]
+    assert run(program) == ["there-is-no-event-loop-for-a-blocking-call:-the-program-ends"]
 
 
 def test_a_loop_that_fails_is_replaced():

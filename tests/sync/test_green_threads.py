@@ -1,0 +1,63 @@
+"""Blocking calls under gevent and eventlet, with patching, import, first call and fork in every order in use."""
+
+import pytest
+
+from support.blocking import serving
+from support.programs import output_of
+
+pytestmark = [pytest.mark.once, pytest.mark.slow]
+
+PATCH = {
+    "gevent": "from gevent import monkey; monkey.patch_all()\nfrom gevent.pool import Pool\n",
+    "eventlet": "import eventlet; eventlet.monkey_patch()\nfrom eventlet import GreenPool as Pool\n",
+}
+STEPS = {
+    "import": """
+from orbit_net import sync
+from support.blocking import BlockingEchoStub
+from support.echo import RawCodec
+stub = BlockingEchoStub(sync.Channel(sys.argv[1], codec=RawCodec(), proxy=None), timeout=20)
+""",
+    "call": "stub.unary(b'x')\n",
+    # The parent's connection must survive whatever the child's greenlets do.
+    "fork": """
+chat = stub.chat()
+chat.send_message(b'kept')
+if os.fork():
+    assert os.wait()[1] == 0
+    chat.send_message(b'last')
+    assert [chat.recv_message(), chat.recv_message()] == [b'kept', b'last']
+    sys.exit()
+if 'eventlet' in sys.modules:
+    sys.modules['eventlet'].hubs.use_hub()  # as prefork servers do: its epoll object is shared with the parent
+""",
+    "bare-fork": "if os.fork():\n    sys.exit(os.wait()[1])\n",
+}
+WORK = """
+import asyncio
+print(len(set(Pool(50).imap(stub.unary, [b'%d' % number for number in range(50)]))))
+print(*[reply.decode() for reply in stub.chat([b'streamed'])])
+
+# One greenlet waits for a reply that only another one can cause.
+duplex = stub.chat()
+print(list(Pool(2).imap(lambda step: step(), [duplex.recv_message, lambda: duplex.send_message(b'both')]))[0].decode())
+
+async def main():
+    await asyncio.sleep(0.001)
+    return stub.unary(b'asyncio').decode()
+print(asyncio.run(main()), stub.unary(b'after').decode())
+assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.parametrize(
+    "order", ["patch import", "import patch", "import call patch", "import call bare-fork patch", "patch import fork"]
+)
+def test_greenlets_make_calls_and_asyncio_still_runs(library, order):
+    steps = STEPS | {"patch": PATCH[library]}
+    head = "import os, signal, sys\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
+    program = head + "".join(steps[step] for step in order.split()) + WORK
+    with serving() as stub:
+        target = stub.channel.target.replace("127.0.0.1", "localhost")
+        assert output_of(program, target, warnings="ignore") == ["50", "streamed", "both", "asyncio", "after"]
