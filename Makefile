@@ -40,7 +40,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -165,6 +165,11 @@ newest: .venv-full/installed ## run the unit suite on CPython 3.14: that of PATH
 	@python=$$(sh scripts/debian.sh cpython); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl 3.14 "$$python" && \
 	.venv-3.14/bin/pytest $(SPREAD) --assert=plain $(UNIT)
+
+freethreaded: .venv-full/installed ## run the unit suite on free-threaded CPython 3.14, GIL off: that of PATH, else conda-forge's
+	@python=$$(sh scripts/freethreaded.sh); case $$? in 0) ;; 69) $(call without,free-threaded CPython); exit ;; *) exit 1 ;; esac; \
+	sh scripts/venv.sh $(BIN)/python dist/*.whl 3.14t "$$python" && \
+	.venv-3.14t/bin/pytest -q $(SPREAD) --assert=plain $(UNIT) $(TESTS)
 
 interop: .venv-full/integrations node-tools ## run the tests against other gRPC implementations
 	@if $(MAKE) -s .venv-tonic/fetched 2> /dev/null; then $(MAKE) -s .venv-tonic/installed; \

@@ -55,7 +55,8 @@ def variant_of(cls: Any, make: Callable[[Any, Any], Callable[..., Any]], options
         kept = cls._orbit_net_functions = {}
     function = kept.get((make, options))
     if function is None:
-        function = kept[make, options] = make(cls, options)
+        # Threads may compile at the same time; all use the function that was stored first.
+        function = kept.setdefault((make, options), make(cls, options))
     return function
 
 
