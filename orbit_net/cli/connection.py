@@ -24,6 +24,8 @@ __all__ = ["ConnectionOptions", "connect", "open_channel"]
 
 
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
+_MAX_HEADER_LIST: Final = 1_048_576
+"""Bytes: a tool for debugging has to show long status messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +87,10 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
     """
     patience = options.connect_timeout if options.max_time is None else min(options.connect_timeout, options.max_time)
     settings = ChannelSettings(
-        connect_timeout=patience, max_receive_message=options.max_msg_sz, authority=options.authority
+        connect_timeout=patience,
+        max_receive_message=options.max_msg_sz,
+        max_header_list=_MAX_HEADER_LIST,
+        authority=options.authority,
     )
     return Channel(target, settings=settings, tls=_credentials(target, options), **more)
 

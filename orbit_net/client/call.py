@@ -223,7 +223,8 @@ class ClientStream(ResponseReader[Reply], Generic[Request, Reply]):
         limit = self._method.max_send
         # Before compression: the limit is for messages, and the receiver's holds for what they are inflated to.
         if limit is not None and len(data) > limit:
-            text = f"the message of {len(data)} bytes is larger than the limit of {limit}"
+            name = "max_send_message" if limit == self._context.settings.max_send_message else "maxRequestMessageBytes"
+            text = f"the message of {len(data)} bytes is larger than the limit of {limit} ({name})"
             raise self._attempt.fail(Failure(Status.RESOURCE_EXHAUSTED, text))
         compression = self._method.compression
         return codings.compress(data, compression) if compression is not None and compress else data

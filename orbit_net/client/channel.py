@@ -25,7 +25,8 @@ from orbit_net.client.retry.channel_retries import ChannelRetries
 from orbit_net.client.retry.retriable_call import RetriableCall
 from orbit_net.client.settings import ChannelSettings
 from orbit_net.client.transport_factory import chosen_credentials, chosen_resolver, transport_for
-from orbit_net.codec import Codec, content_type_of
+from orbit_net.codec import content_type_of
+from orbit_net.codec.codec import default_codec
 from orbit_net.context import inherited_deadline
 from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import ConfigurationError
@@ -150,7 +151,7 @@ class Channel(compat.CallMaker, Openable):
         self._changes = Changes(lambda: self.state)
         self.tally: CallTally | None = None
         """What counts the calls; None unless somebody wants to know (:mod:`orbit_net.channelz`)."""
-        codec = Codec() if codec is None else codec
+        codec = default_codec(self.settings.max_receive_message) if codec is None else codec
         content_type = content_type_of(codec)
         server_name = None if self.tls is None else self.tls.config.server_name
         self._methods = self._method_table(server_name or resolver.authority, content_type)

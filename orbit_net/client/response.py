@@ -58,13 +58,14 @@ def error_of(failure: Failure, cause: BaseException | None) -> RpcError:
 def outcome_of(trailers: HeaderBlock | None, headers: HeaderBlock | None = None) -> Outcome:
     """Return the outcome of a response that has ended: of its ``trailers``, which may be trailers-only headers.
 
-    ``grpc-status`` counts wherever it is, in ``headers`` too; the HTTP status only where there is none.
+    Without a ``grpc-status`` there the call has failed, whatever ``headers`` contain: the response may be truncated.
     """
     if trailers is not None:
         outcome = _read(trailers)
         if outcome is not _MISSING:
             return outcome
-    return _MISSING if headers is None else _read(headers)
+    fault = None if headers is None else http_fault(headers)
+    return _MISSING if fault is None else Outcome(*fault)
 
 
 def _read(block: HeaderBlock) -> Outcome:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from multidict import MultiDict
 
 from orbit_net.client.response import Outcome, outcome_of
+from orbit_net.codec.codec import decode_failure
 from orbit_net.errors import CodecError, LocalProtocolError, RpcError
 from orbit_net.interceptor import Hooked
 from orbit_net.net import Failure
@@ -191,9 +192,7 @@ class ResponseReader(Hooked, ABC, Generic[Reply]):
         try:
             message = self._context.codec.decode(data, self._reply_type)
         except CodecError as error:
-            raise self._attempt.fail(
-                Failure(Status.INTERNAL, f"the reply of {self._path} is broken: {error}"), error
-            ) from error
+            raise self._attempt.fail(Failure(*decode_failure(f"the reply of {self._path}", error)), error) from error
         if self._listeners:
             message = await self._context.events.dispatch_reply(message)
         if self._hooks is not None:
@@ -209,7 +208,8 @@ class ResponseReader(Hooked, ABC, Generic[Reply]):
         try:
             message = decompress(data, encoding, settings.accept_compression, limit)
         except MessageError as error:
-            raise self._attempt.fail(Failure(error.status, error.reason)) from None
+            reason = error.explain(limit, settings.max_receive_message, client=True)
+            raise self._attempt.fail(Failure(error.status, reason)) from None
         if stream.meter is not None:
             stream.meter.on_inflated(len(message))
         return message

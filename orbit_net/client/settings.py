@@ -51,6 +51,7 @@ class ChannelSettings:
     ``max_receive_message`` of 4 MiB is gRPC's usual default; ``max_send_message`` has none, because the receiver
     decides. ``connect_timeout`` of 20 s is the least that gRPC's backoff document allows one attempt. The windows are
     explained in :class:`orbit_net.wire.WireSettings`; ``authority`` replaces the target's host in ``:authority``.
+    ``max_header_list`` limits the headers of a response, and its trailers: metadata, status message and details.
 
     ``compression`` ("gzip" or "deflate") is for the requests of calls that do not choose themselves; there is none by
     default, because CPU is scarcer than bandwidth inside a cluster. ``accept_compression`` are the encodings that
@@ -79,6 +80,7 @@ class ChannelSettings:
     idle_timeout: OptionalSeconds = optional_seconds(300.0)
     adaptive_window: bool = False
     authenticate: Callable[[Connection], Awaitable[None]] | None = field(default=None, repr=False)
+    max_header_list: int = 16_384
 
     def __post_init__(self) -> None:
         settle(self, "connect_timeout")
@@ -100,6 +102,7 @@ class ChannelSettings:
         return WireSettings(
             stream_window=self.stream_window,
             connection_window=self.connection_window,
+            max_header_list=self.max_header_list,
             max_message=self.max_receive_message,
         )
 

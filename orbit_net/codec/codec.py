@@ -6,15 +6,18 @@ import sys
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError, MessageTypeError
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import ModuleType
 
-__all__ = ["AnyCodec", "Codec", "MessageCodec", "content_type_of"]
+__all__ = ["AnyCodec", "Codec", "MessageCodec", "content_type_of", "decode_failure", "default_codec"]
 
 _ELEMENTS: Final = 100_000
 """Elements of one message at most, where nobody has said otherwise."""
+_USUAL_SIZE: Final = 4_194_304
+"""The size limit in bytes that ``_ELEMENTS`` goes with."""
 
 
 class AnyCodec(Protocol):
@@ -82,6 +85,9 @@ class Codec:
     messages 30 ms (of a class with 27 fields 110 ms), unknown fields 45 ms, map entries 94 ms, one-byte packed
     fields 17 ms, packed numbers of two bytes 50 ms (400,000 of them), unknown enum numbers 85 ms, timestamps 135 ms;
     damage at the end, which is looked for a second time, 170 ms. Messages of up to 32 KiB are not counted.
+
+    A channel or a server that is given no codec allows 100,000 elements for each 4 MiB of its ``max_receive_message``,
+    and never fewer. A message with more ends its call with RESOURCE_EXHAUSTED.
     """
 
     __content_subtype__ = "proto"
@@ -90,6 +96,7 @@ class Codec:
         if max_elements < 1:
             raise ConfigurationError(f"max_elements is {max_elements!r}; it must be at least 1")
         self.max_elements = max_elements
+        self._usual_elements = _ELEMENTS
         self._encoders: dict[Any, Callable[[Any], bytes]] = {}
         self._decoders: dict[Any, Callable[..., Any]] = {}
         self._others = MessageCodec()
@@ -98,7 +105,7 @@ class Codec:
     @property
     def is_usual(self) -> bool:
         """Whether it is the one of everybody who names none: then another one like it does the same."""
-        return type(self) is Codec and self.max_elements == _ELEMENTS
+        return type(self) is Codec and self.max_elements == self._usual_elements
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the bytes of ``message``, which must be an instance of ``message_type``."""
@@ -132,6 +139,23 @@ class Codec:
         functions = _functions()
         decode = None if functions is None else functions.compiled_decoder(cls, self.max_elements)
         return decode or (lambda data: self._others.decode(data, cls))
+
+
+def default_codec(max_message: int) -> Codec:
+    """Return the codec for received messages of up to ``max_message`` bytes: its element limit grows with that size."""
+    codec = Codec(max_elements=max(_ELEMENTS, _ELEMENTS * max_message // _USUAL_SIZE))
+    codec._usual_elements = codec.max_elements  # noqa: SLF001 - a constructor in all but name
+    return codec
+
+
+def decode_failure(what: str, error: Exception) -> tuple[Status, str]:
+    """Return the status and the text of a call whose message, ``what``, a codec has rejected with ``error``."""
+    from orbit_net.codec.failures import ElementLimitError  # noqa: PLC0415 - it loads json
+
+    if isinstance(error, ElementLimitError):
+        remedy = "raise max_receive_message, or pass Codec(max_elements=...)"
+        return Status.RESOURCE_EXHAUSTED, f"{what} is too large: {error}; {remedy}"
+    return Status.INTERNAL, f"{what} is broken: {error}"
 
 
 def _functions() -> ModuleType | None:

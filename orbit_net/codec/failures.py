@@ -7,7 +7,18 @@ from json import JSONDecodeError
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.printable import printable
 
-__all__ = ["JsonSyntaxError", "ParseError", "SerializeError", "UnknownFieldError", "UnknownTypeError"]
+__all__ = [
+    "ElementLimitError",
+    "JsonSyntaxError",
+    "ParseError",
+    "SerializeError",
+    "UnknownFieldError",
+    "UnknownTypeError",
+]
+
+
+class ElementLimitError(DecodeError):
+    """A received message has more elements than ``Codec.max_elements``. It may well be valid."""
 
 
 class SerializeError(EncodeError, ValueError, TypeError):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.codec.compilation import counting_decoder_of, decoder_of, encoder_of
 from orbit_net.codec.explain import explain_bytes, explain_message
-from orbit_net.codec.failures import ParseError, SerializeError
+from orbit_net.codec.failures import ElementLimitError, ParseError, SerializeError
 from orbit_net.codec.fields import is_compilable
 from orbit_net.codec.runtime import TooMany, finish
 from orbit_net.errors import DecodeError, EncodeError
@@ -103,7 +103,8 @@ def _decode_error(data: bytes, cls: Any, error: Exception, limit: int) -> Decode
     if isinstance(error, RecursionError):
         return DecodeError(f"{cls.__name__}: nested too deeply for what is left of the stack")
     if isinstance(error, TooMany):
-        return DecodeError(f"{cls.__name__} at byte {error.args[0]} of {len(data)}: more than {limit} elements")
+        place = f"{cls.__name__} at byte {error.args[0]} of {len(data)}"
+        return ElementLimitError(f"{place}: more than {limit} elements (max_elements)")
     found = explain_bytes(data, cls, DEPTH)
     if found is None:
         # The bytes are valid, and a hook of the class has failed.

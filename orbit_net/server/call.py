@@ -15,6 +15,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
 
 from orbit_net.checks import remaining
+from orbit_net.codec.codec import decode_failure
 from orbit_net.containment import let_through
 from orbit_net.context import inherited_deadline
 from orbit_net.errors import CodecError, LocalProtocolError
@@ -236,7 +237,7 @@ class ServerStream(ResponseWriter[Reply], Generic[Request, Reply]):
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
-            raise GRPCError(Status.INTERNAL, f"the request message is broken: {error}") from error
+            raise GRPCError(*decode_failure("the request message", error)) from error
         if self._context.listeners:
             (message,) = await self._context.dispatch.recv_message(message)
         if self._hooks is not None:
@@ -260,7 +261,7 @@ class ServerStream(ResponseWriter[Reply], Generic[Request, Reply]):
         try:
             message = decompress(data, self._head.encoding, settings.accept_compression, limit)
         except MessageError as error:
-            raise GRPCError(error.status, error.reason) from None
+            raise GRPCError(error.status, error.explain(limit, settings.receive_limit, client=False)) from None
         if self._report is not None:
             self._report.on_inflated(len(message))
         return message

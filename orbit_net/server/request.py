@@ -64,12 +64,16 @@ def metadata_of(block: HeaderBlock) -> Metadata:
     return metadata
 
 
-def read_request(block: HeaderBlock, handlers: Mapping[str, Handler], settings: ServerSettings) -> RequestHead:
-    """Return what ``block`` asks for."""
+def read_request(
+    block: HeaderBlock, handlers: Mapping[str, Handler], settings: ServerSettings, *, custom_codec: bool = False
+) -> RequestHead:
+    """Return what ``block`` asks for. Only a ``custom_codec`` is given content subtypes other than protobuf."""
     path = block.pseudo[b":path"].decode("latin-1")
     content_type = block.get(b"content-type") or b""
     handler = handlers.get(path, NO_HANDLER if settings.hide_methods else None)
     rejection = _reject(block, content_type, path, handler, settings)
+    if rejection is None and not custom_codec:
+        rejection = _reject_subtype(content_type)
     if rejection is not None:
         return RequestHead(path, handler, rejection=rejection)
     user_agent = block.get(b"user-agent")
@@ -106,7 +110,7 @@ def _reject(
     # 415; gRPC over HTTP/2, "Requests"), the rest in gRPC's, and a method that is not there comes
     # before how its messages would be encoded.
     if block.size > settings.max_header_list:
-        text = f"{block.size} bytes of headers are more than the limit of {settings.max_header_list}"
+        text = f"{block.size} bytes of headers are more than the limit of {settings.max_header_list} (max_header_list)"
         return Rejection(Status.RESOURCE_EXHAUSTED, text)
     # A browser or a probe: it reads the number of an HTTP status, and knows no gRPC.
     if block.pseudo[b":method"] != b"POST":
@@ -119,6 +123,13 @@ def _reject(
     if block.encoding is not None and block.encoding not in settings.accept_compression:
         return Rejection(Status.UNIMPLEMENTED, f"the grpc-encoding {block.encoding[:64]!r} is not supported")
     return None
+
+
+def _reject_subtype(content_type: bytes) -> Rejection | None:
+    subtype = content_type.partition(b";")[0].partition(b"+")[2].strip(b" \t").lower()
+    if subtype in (b"", b"proto", b"protobuf"):
+        return None
+    return Rejection(Status.UNIMPLEMENTED, f"no codec for the content subtype {subtype[:64].decode('latin-1')!r}")
 
 
 def _not_found(path: str) -> str:

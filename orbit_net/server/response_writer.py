@@ -177,7 +177,7 @@ class ResponseWriter(Hooked, LoadRecorder, Generic[Reply]):
         # Before compression: the limit is on what the client has to hold in the end.
         limit = context.settings.max_send_message
         if limit is not None and len(data) > limit:
-            text = f"the reply of {len(data)} bytes is larger than the limit of {limit}"
+            text = f"the reply of {len(data)} bytes is larger than the limit of {limit} (max_send_message)"
             raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
         self._check_open()
         if not self._headers_sent:

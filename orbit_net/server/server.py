@@ -11,7 +11,8 @@ from anyio import TASK_STATUS_IGNORED
 from grpclib.events import _DispatchServerEvents
 
 from orbit_net.checks import capable, duration, instance
-from orbit_net.codec import Codec, content_type_of
+from orbit_net.codec import Codec, MessageCodec, content_type_of
+from orbit_net.codec.codec import default_codec
 from orbit_net.deprecation import RenamedMember
 from orbit_net.errors import ConfigurationError, ConnectError
 from orbit_net.interceptor import compose
@@ -98,11 +99,12 @@ class Server(Openable):
         instance("tls", tls, TlsConfig)
         instance("random", random, Random)
         capable("codec", codec, ("encode", "decode"))
-        self.codec: AnyCodec = Codec() if codec is None else codec
         self._handlers = handlers_by_path(services)
         self._exposed = exposures(services)
         self.settings = (settings or ServerSettings()).completed(self._handlers)
         """What holds: ``settings``, and what they leave open as the services need it."""
+        self.codec: AnyCodec = default_codec(self.settings.receive_limit) if codec is None else codec
+        self._custom_codec = type(self.codec) not in (Codec, MessageCodec)
         self.tls = None if tls is None else _credentials(tls)
         """What is presented and trusted; ``tls.reload()`` reads the files at once. None in plain text."""
         self.timers = Timers()
@@ -373,7 +375,7 @@ class Server(Openable):
         # Equal header blocks are one object while the peer's table is unchanged:
         # most calls of a stub are looked up once.
         if head is None:
-            head = block.parsed = read_request(block, self._handlers, self.settings)
+            head = block.parsed = read_request(block, self._handlers, self.settings, custom_codec=self._custom_codec)
         if head.rejection is not None:
             self._reject(stream, head, head.rejection)
         else:

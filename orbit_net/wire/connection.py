@@ -90,7 +90,7 @@ class Connection:
             from_client=not client,
             max_frame=self.settings.max_frame_size,
             max_block=self.settings.max_header_block,
-            max_continuations=self.guard.limits.continuations,
+            max_continuations=max(self.guard.limits.continuations, self.settings.max_header_list // 16_384),
             on_data=self._receiver.data,
             on_headers=self._receiver.headers,
             on_frame=ControlFrames(state, self._receiver, self._goaways).frame,

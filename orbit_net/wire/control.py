@@ -84,7 +84,7 @@ class ControlFrames:
             return
         # Rapid reset (CVE-2023-44487): a client opens and resets without end, and each call costs the server a handler.
         if not (self._state.client or stream.answered):
-            self._guard.reset()  # who got data had a call's worth of work done, and has waited for it
+            self._guard.call_cancelled(stream.opened_at, stream.timeout, self._state.stream_limit)
         done = stream.receive_phase is Phase.DONE and error_code == ErrorCodes.NO_ERROR and self._state.client
         # RFC 9113 §8.1: a server that has answered in full may say with NO_ERROR that it wants no more of the request.
         # The response stands; that this direction was reset is not the call's failure.

@@ -45,6 +45,16 @@ class MessageError(Exception):
         self.status = status
         self.reason = reason
 
+    def explain(self, limit: int, configured: int, *, client: bool) -> str:
+        """Return the reason, with the name of the setting if a message was too large.
+
+        ``limit`` is that of the call. A service config or a handler may have set it below the ``configured`` one.
+        """
+        if self.status is not Status.RESOURCE_EXHAUSTED:
+            return self.reason
+        lowered = "maxResponseMessageBytes" if client else "set by the handler"
+        return f"{self.reason} ({'max_receive_message' if limit == configured else lowered})"
+
 
 class Deframer:
     """Collects the messages of one direction of one stream.

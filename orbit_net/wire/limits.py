@@ -24,7 +24,8 @@ class FloodLimits:
     """How much of what costs us more than the peer is borne before the connection is ended.
 
     ``resets`` are RST_STREAM frames received for streams on which no DATA of ours was sent (CVE-2023-44487), and those
-    that the peer's own errors make us send (CVE-2025-8671): taking the first reply and leaving is no abuse.
+    that the peer's own errors make us send (CVE-2025-8671): taking the first reply and leaving is no abuse. Neither is
+    a reset at the call's deadline, or of a stream that has been open for ``reset_grace`` seconds.
     ``control`` frames are PING, SETTINGS, PRIORITY and unknown ones (CVE-2019-9512, -9513, -9515); ``empty`` is how
     many DATA frames in a row may carry nothing (CVE-2019-9518); ``control_backlog`` is how many bytes of unsent answers
     are held before reading pauses.
@@ -37,6 +38,7 @@ class FloodLimits:
     empty: int = 10
     continuations: int = 64
     control_backlog: int = 65_536
+    reset_grace: float = 0.05
 
     def __post_init__(self) -> None:
         for name in self.__slots__:
@@ -56,14 +58,14 @@ class TokenBucket:
         self.tokens = size
         self._filled_at: float | None = None
 
-    def take(self, now: float) -> bool:
-        """Take one token; False when there is none."""
+    def take(self, now: float, tokens: float = 1) -> bool:
+        """Take tokens; False, and none is taken, when there are too few."""
         if self._filled_at is not None:
             self.tokens = min(self.size, self.tokens + (now - self._filled_at) * self.rate)
         self._filled_at = now
-        if self.tokens < 1:
+        if self.tokens < tokens:
             return False
-        self.tokens -= 1
+        self.tokens -= tokens
         return True
 
     def give(self, tokens: float) -> None:
@@ -73,24 +75,31 @@ class TokenBucket:
 
 _UPDATES_PER_FRAME: Final = 4
 """Window updates that one DATA frame of ours may honestly cause: stream and connection, at its start and its end."""
+_SHORTEST_TIMEOUT: Final = 0.005
+"""Seconds. A shorter timeout does not excuse a reset: a flood could attach one to each request."""
+_LONGEST_LAG: Final = 2.0
+"""Seconds for which requests may wait unread in the socket of an overloaded server, their resets behind them."""
 
 
 class FloodGuard:
     """Counts what one peer does; each method raises :class:`RemoteProtocolError` when a limit is passed.
 
     ``answered``: headers or data were sent since the last PING. ``strikes`` judges the pings too, where there is one.
+    ``overloaded``: the latest unanswered call that the peer cancelled was one that it had waited for.
     """
 
     __slots__ = (
         "_control",
         "_due_updates",
         "_empty_run",
+        "_lag",
         "_resets",
         "_strikes",
         "_updates",
         "answered",
         "limits",
         "now",
+        "overloaded",
         "useful",
     )
 
@@ -100,6 +109,9 @@ class FloodGuard:
         self._strikes = strikes
         self.now = 0.0
         self.useful = 0
+        self.overloaded = False
+        self._lag = TokenBucket(_LONGEST_LAG, 1.0)
+        self._lag.tokens = 0.0
         self._resets = TokenBucket(limits.resets, limits.resets_per_second)
         self._control = TokenBucket(limits.control, limits.control_per_second)
         self._updates = TokenBucket(limits.control, limits.control_per_second)
@@ -109,7 +121,20 @@ class FloodGuard:
     def reset(self) -> None:
         """Count a RST_STREAM that the peer sent or provoked."""
         if not self._resets.take(self.now):
-            raise _calm(f"more than {self.limits.resets} streams were reset")
+            raise _calm(f"more than {self.limits.resets} streams were reset (FloodLimits.resets)")
+
+    def call_cancelled(self, opened_at: float, timeout: float | None, stream_limit: int) -> None:
+        """Count the peer's reset of an unanswered call, unless the peer has waited for the call."""
+        grace, age = self.limits.reset_grace, self.now - opened_at
+        waited = age >= grace
+        if not waited and timeout is not None and timeout >= _SHORTEST_TIMEOUT:
+            # The client's timer started before the request was read, hence the half. A server that lags may even read a
+            # request together with its reset. Then the time must add up: no more than ``stream_limit`` calls can have
+            # waited for their deadlines concurrently.
+            waited = age >= timeout / 2 or self._lag.take(self.now, max(timeout, grace) / stream_limit)
+        self.overloaded = waited
+        if not waited:
+            self.reset()
 
     def call_opened(self) -> None:
         """Allow the headers and trailers that may come for a call of ours after we have given it up."""
@@ -132,7 +157,7 @@ class FloodGuard:
     def control(self) -> None:
         """Count a frame that does no work for any call."""
         if not self._control.take(self.now):
-            raise _calm(f"more than {self.limits.control} control frames")
+            raise _calm(f"more than {self.limits.control} control frames (FloodLimits.control)")
 
     def rider(self) -> None:
         """Count a frame that honest peers send along with useful ones, unless as many of those came before it.
@@ -160,7 +185,7 @@ class FloodGuard:
         if self._due_updates:
             self._due_updates -= 1
         elif not self._updates.take(self.now):
-            raise _calm(f"more than {self.limits.control} window updates for nothing")
+            raise _calm(f"more than {self.limits.control} window updates for nothing (FloodLimits.control)")
 
     def data_sent(self, frames: int) -> None:
         """Allow the window updates that our own DATA frames will cause, however late and many at once they come."""
@@ -175,7 +200,7 @@ class FloodGuard:
         else:
             self._empty_run += 1
             if self._empty_run > self.limits.empty:
-                raise _calm(f"more than {self.limits.empty} empty DATA frames in a row")
+                raise _calm(f"more than {self.limits.empty} empty DATA frames in a row (FloodLimits.empty)")
 
 
 def _calm(what: str) -> RemoteProtocolError:

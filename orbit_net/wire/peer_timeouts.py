@@ -80,7 +80,7 @@ class PeerTimeouts:
             self._check_formalities(now)
         except RemoteProtocolError as error:
             return self._wire.fail(error)
-        text = f"the peer let nothing be sent for {self._settings.stall:g} s"
+        text = f"the peer let nothing be sent for {self._settings.stall:g} s (PatienceSettings.stall)"
         stalled = self._find_stalled(now)
         return self._wire.break_streams(stalled, ErrorCodes.ENHANCE_YOUR_CALM, text, Status.RESOURCE_EXHAUSTED)
 

@@ -138,12 +138,15 @@ class Receiver:
             messages = []
             new = MessagesReceived(stream.id, messages)
         deframer = stream.deframer
+        stream.bodiless = None
         try:
             deframer.feed(data, start, end, messages)
         except MessageError as error:
             self._add(new)
             self._stop_reading(stream)
-            events.append(StreamFailed(stream.id, error.status, error.reason))
+            state = self._state
+            reason = error.explain(deframer.limit, state.settings.max_message, client=state.client)
+            events.append(StreamFailed(stream.id, error.status, reason))
             return False
         self._add(new)
         if messages:
@@ -165,6 +168,10 @@ class Receiver:
             self._stop_reading(stream)
             reason = "the stream ended in the middle of a message"
             self.events.append(StreamFailed(stream.id, Status.INTERNAL, reason))
+        elif (headers := stream.bodiless) is not None and headers.get(b"grpc-status") is not None:
+            # A trailers-only response whose END_STREAM came in an empty DATA frame, as some proxies forward it.
+            self.events.append(TrailersReceived(stream.id, headers))
+            self._state.counters.refused += not headers.ok
         else:
             self.events.append(StreamEnded(stream.id))
         self._half_closed(stream)
@@ -245,9 +252,10 @@ class Receiver:
         limit = state.stream_limit
         # RFC 9113 §5.1.2. REFUSED_STREAM says that nothing was done (§8.7), so the client may send the call again at
         # once. It is counted as a reset: a client that knows our limit has no reason to pass it, but the SETTINGS may
-        # still be under way.
+        # still be under way. It is not counted where the client keeps the limit and our handlers are slow to end.
         if state.open_streams >= limit or len(self._streams) >= _ENDING * limit:
-            self._guard.reset()
+            if state.open_streams >= limit or not self._guard.overloaded:
+                self._guard.reset()
             state.outbox.control(reset_frame(stream_id, ErrorCodes.REFUSED_STREAM))
             return
         self._request(state.add_stream(stream_id), block, ends)
@@ -260,6 +268,8 @@ class Receiver:
             stream.released = True
             self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault, report=False)
             return
+        stream.opened_at = self._guard.now
+        stream.timeout = block.timeout
         stream.content_left = block.content_length
         stream.receive_phase = Phase.DONE if ends else Phase.OPEN
         if block.encoding is not None:
@@ -314,6 +324,7 @@ class Receiver:
                 return
             if block.encoding is not None:
                 stream.deframer.compression_allowed = True
+            stream.bodiless = block
             self.events.append(HeadersReceived(stream.id, block))
             return
         if type(stream.deframer) is ForeignBody:
@@ -333,7 +344,7 @@ class Receiver:
         limit = self._state.settings.max_header_list
         if block.size <= limit:
             return False
-        text = f"{block.size} bytes of headers are more than the limit of {limit}"
+        text = f"{block.size} bytes of headers are more than the limit of {limit} (max_header_list)"
         code = ErrorCodes.CANCEL if self._state.client else ErrorCodes.ENHANCE_YOUR_CALM
         self.break_stream(stream, code, text, status=Status.RESOURCE_EXHAUSTED)
         return True

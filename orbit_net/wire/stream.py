@@ -12,7 +12,7 @@ from orbit_net.wire.receive_window import ReceiveWindow
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from orbit_net.wire.hpack import Field, HeaderTemplate
+    from orbit_net.wire.hpack import Field, HeaderBlock, HeaderTemplate
 
 __all__ = ["END", "Stream", "Tail"]
 
@@ -32,7 +32,8 @@ class Stream:
     ``watched``: somebody waits for ``out`` to drain. ``content_left``: what is still to come of the peer's
     content-length, if it gave one. ``grants`` counts how often the peer opened ``send_window``. ``held``: a message
     waits until less is queued on the connection. ``released``: the application is done with the stream, which is
-    forgotten as soon as it is closed. ``answered``: DATA of ours was sent on it.
+    forgotten as soon as it is closed. ``answered``: DATA of ours was sent on it. ``opened_at`` and ``timeout``: when
+    a server read the request, and its grpc-timeout. ``bodiless``: the response headers, until a body follows them.
     """
 
     # These are flags, and no phases of a third table. How far a stream has come is in its two phases alone; each flag
@@ -41,12 +42,14 @@ class Stream:
     __slots__ = (
         "ahead",
         "answered",
+        "bodiless",
         "content_left",
         "deaf",
         "deframer",
         "grants",
         "held",
         "id",
+        "opened_at",
         "out",
         "out_offset",
         "out_size",
@@ -57,6 +60,7 @@ class Stream:
         "send_phase",
         "send_window",
         "tail",
+        "timeout",
         "unread",
         "wanted",
         "watched",
@@ -77,6 +81,9 @@ class Stream:
         self.deaf = False
         self.answered = False
         self.released = False
+        self.opened_at = 0.0
+        self.timeout: float | None = None
+        self.bodiless: HeaderBlock | None = None
         self.deframer = Deframer(message_limit)
         self.out: deque[bytes] = deque()
         self.out_offset = 0

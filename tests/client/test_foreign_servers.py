@@ -281,6 +281,17 @@ async def test_a_body_that_ends_without_trailers():
 
 
 @pytest.mark.parametrize(
+    ("early", "body", "status"),
+    [("0", message(b"x"), Status.UNKNOWN), ("5", message(b"x"), Status.UNKNOWN), ("5", b"", Status.NOT_FOUND)],
+)
+async def test_a_status_in_the_headers_is_valid_only_for_an_empty_body(early, body, status):
+    def answer(peer, stream_id):
+        return peer.headers(stream_id, [*OK_HEADERS, ("grpc-status", early)]), peer.data(stream_id, body, end=True)
+
+    assert (await error_of(answer)).status is status
+
+
+@pytest.mark.parametrize(
     ("body", "status", "text"),
     [
         (message(b"x", flag=1), Status.INTERNAL, "compressed"),

@@ -86,15 +86,16 @@ def test_without_status():
 
 @pytest.mark.parametrize("trailers", [None, block(("x", "y"))])
 def test_headers_count_where_trailers_say_nothing(trailers):
-    """grpc-status in the response headers, else their HTTP status, stands in for what the trailers lack."""
+    """The HTTP status of the response headers stands in for what the trailers lack; their grpc-status does not."""
     grpc = ("content-type", "application/grpc")
     fine = block((":status", "200"), grpc)
     assert outcome_of(trailers, fine).message == "the response ended without grpc-status"
     assert outcome_of(trailers, block((":status", "503"), grpc)) == Outcome(
         Status.UNAVAILABLE, "HTTP status 503 without grpc-status"
     )
-    early = block((":status", "500"), grpc, ("grpc-status", "5"), ("grpc-message", "no"))
-    assert outcome_of(trailers, early) == Outcome(Status.NOT_FOUND, "no")
+    for status in ("0", "5"):
+        early = block((":status", "200"), grpc, ("grpc-status", status))
+        assert outcome_of(trailers, early) == Outcome(Status.UNKNOWN, "the response ended without grpc-status")
 
 
 def test_trailers_win_over_headers():

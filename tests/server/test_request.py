@@ -53,7 +53,7 @@ def test_te_is_not_required():
     [
         "application/grpc+proto",
         "application/grpc;x=y",
-        "application/grpc+json",
+        "application/grpc+proto; x=a+b",
         "Application/GRPC+Proto",
         " application/grpc\t",
         "APPLICATION/grpc ; charset=utf-8",
@@ -68,6 +68,13 @@ def test_content_types_that_are_fine(content_type):
 def test_other_content_types(content_type):
     """HTTP 415, whoever answers the path."""
     assert read(content_type=content_type).rejection.http_status == 415
+
+
+def test_a_content_subtype_other_than_protobuf_needs_a_custom_codec():
+    block = request(content_type="application/grpc+JSON; x=y")
+    rejection = Rejection(Status.UNIMPLEMENTED, "no codec for the content subtype 'json'")
+    assert read_request(block, {"/a.B/C": HANDLER}, SETTINGS).rejection == rejection
+    assert read_request(block, {"/a.B/C": HANDLER}, SETTINGS, custom_codec=True).rejection is None
 
 
 def test_other_methods():

@@ -232,3 +232,42 @@ def test_a_busy_honest_pair_never_trips_a_limit():
         pair.pump()
         assert pair.client.wire.failure is None
         assert pair.server.wire.failure is None
+
+
+def cancel_in_batches(*, wait, timeout=None, lagging=False, handlers_end=True):
+    """Open 50 calls and reset them ``wait`` seconds later, 12 times. A lagging server reads both together."""
+    connection = started_server()
+    block = raw.block([*raw.REQUEST, *([("grpc-timeout", timeout)] if timeout else [])])
+    for batch in range(12):
+        ids = range(100 * batch + 1, 100 * batch + 101, 2)
+        connection.tick((batch + lagging) * wait)
+        connection.receive_data(b"".join(raw.headers(one, block, end=True) for one in ids))
+        connection.tick((batch + 1) * wait)
+        connection.receive_data(b"".join(map(raw.reset, ids)))
+        if connection.failure is not None:
+            break
+        for one in list(connection.streams) if handlers_end else ():
+            connection.release(one)
+        connection.data_to_send()
+    return connection.failure
+
+
+@pytest.mark.parametrize(
+    "traffic",
+    [
+        {"wait": 0.2},
+        {"wait": 0.2, "handlers_end": False},
+        {"wait": 0.015, "timeout": "20m"},
+        {"wait": 0.2, "timeout": "200m", "lagging": True},
+    ],
+    ids=["cancelled later", "handlers that cannot be cancelled", "short deadline", "read together with the request"],
+)
+def test_resets_of_calls_that_the_client_has_waited_for_are_no_flood(traffic):
+    assert cancel_in_batches(**traffic) is None
+
+
+@pytest.mark.parametrize("timeout", [None, "1n", "200m", "1H"])
+@pytest.mark.parametrize("handlers_end", [True, False])
+def test_a_timeout_does_not_excuse_rapid_resets(timeout, handlers_end):
+    failure = cancel_in_batches(wait=0.001, timeout=timeout, handlers_end=handlers_end)
+    assert "streams were reset (FloodLimits.resets)" in str(failure)

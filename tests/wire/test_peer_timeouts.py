@@ -146,7 +146,7 @@ def test_a_stream_without_progress_is_reset():
     assert timeouts.check(100.0) == []
     assert timeouts.check(159.9) == []
     assert timeouts.due(159.9) == 160.0
-    text = "the peer let nothing be sent for 60 s"
+    text = "the peer let nothing be sent for 60 s (PatienceSettings.stall)"
     assert timeouts.check(160.0) == [
         StreamFailed(stream_id, Status.RESOURCE_EXHAUSTED, text, reset=True) for stream_id in (1, 3)
     ]
@@ -213,4 +213,4 @@ def test_streams_that_had_to_be_reset_are_counted():
     timeouts.check(0.0)
     events = timeouts.check(60.0)
     assert sorted(event.stream_id for event in events if isinstance(event, StreamFailed)) == list(range(1, 17, 2))
-    assert failure_of(events) == "flood: more than 5 streams were reset"
+    assert failure_of(events) == "flood: more than 5 streams were reset (FloodLimits.resets)"
