@@ -40,7 +40,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance connect-conformance architecture docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -178,6 +178,9 @@ interop: .venv-full/integrations node-tools ## run the tests against other gRPC 
 
 conformance: .venv-full/installed ## run the official protobuf conformance tests
 	$(BIN)/python scripts/conformance
+
+connect-conformance: .venv-full/installed ## run the gRPC cases of the Connect conformance suite: server and client, both loops
+	$(BIN)/python scripts/connect_conformance
 
 architecture: .venv-full/installed ## draw the layers in docs/architecture.md anew
 	$(BIN)/pytest -q tests/docs/test_architecture.py -k picture --record
