@@ -109,6 +109,10 @@ class NodeConfig:
                     sections[section] = _section(section, settings.keys)
                 except ConfigurationError as error:
                     mistakes.append(_misfit(section, str(error), settings.keys))
+        trusted = settings.keys["security.trusted"]
+        if trusted.place.startswith("$") and sections.get("security", False) is None:
+            text = "security.trusted is set but empty, which would turn security off; give it a value, or unset it"
+            mistakes.append(ConfigurationMistake("security.trusted", text, trusted.place))
         for keys, text in _contradictions(lambda name: settings.keys[name].value, wrong):
             mistakes.append(ConfigurationMistake(keys[0], text, _place(keys, settings.keys)))
         if mistakes:

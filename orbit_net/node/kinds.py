@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import math
+import logging
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from fractions import Fraction
 from typing import Any, Final, Protocol
 
+from orbit_net.checks import shown
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import parse_target
 from orbit_net.net.address import TcpAddress
@@ -22,6 +25,7 @@ __all__ = [
     "FilePath",
     "Flag",
     "HostPort",
+    "InvalidVariable",
     "Listing",
     "Secret",
     "Span",
@@ -29,13 +33,29 @@ __all__ = [
     "Table",
     "Text",
     "ValueKind",
+    "WholeSeconds",
     "WrongValue",
     "is_secret",
 ]
 
-_TIMES: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0}
-_SIZES: Final = {"B": 1, "KiB": 1_024, "MiB": 1_024**2, "GiB": 1_024**3}
-_QUANTITY: Final = re.compile(r"(\d+(?:\.\d+)?) ?([A-Za-z]+)")
+_log = logging.getLogger("orbit_net.node")
+
+_TIMES: Final = {"us": Fraction(1, 10**6), "ms": Fraction(1, 1_000), "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_SIZES: Final = {"b": 1} | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgt", 1)
+    for suffix, base in (("", 1_000), ("b", 1_000), ("i", 1_024), ("ib", 1_024))
+}
+"""Units in lower case. As in Kubernetes, ``M`` and ``MB`` are decimal, and ``Mi`` and ``MiB`` binary."""
+_QUANTITY: Final = re.compile(r"(\d{1,30}(?:\.\d{1,30})?) ?([A-Za-z]+) ?")
+_FLAGS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_SYNONYMS: Final = {"warn": "warning"}
+_LARGEST: Final = 2**63 - 1
+"""The largest integer of TOML."""
+
+
+class InvalidVariable(Exception):
+    """The text of a variable is ambiguous. The message continues a sentence that starts with the key."""
 
 
 class WrongValue(Exception):
@@ -59,7 +79,10 @@ class ValueKind(Protocol):
         """Return the value as the settings have it. Raises :class:`WrongValue`."""
 
     def parse(self, text: str) -> Any:
-        """Return what TOML would have for the text of a variable; :meth:`read` refuses what makes no sense."""
+        """Return what TOML would have for the text of a variable; :meth:`read` refuses what makes no sense.
+
+        Raises :class:`InvalidVariable` for what only a variable can get wrong.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +104,17 @@ class Text:
         return value
 
     def parse(self, text: str) -> str:
-        """Return the text."""
-        return text
+        """Return the text without a line ending."""
+        return text.rstrip("\r\n")
 
 
 @dataclass(frozen=True, slots=True)
 class Secret(Text):
     """Text that nobody is shown."""
+
+    def parse(self, text: str) -> str:
+        """Return the text without the CR that an env file from Windows leaves."""
+        return text.rstrip("\r")
 
 
 def is_secret(kind: ValueKind) -> bool:
@@ -97,18 +124,35 @@ def is_secret(kind: ValueKind) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class FilePath(Text):
-    """The path of a file or folder; in a file, from the folder that the file is in."""
+    """The path of a file or folder; in a file, from the folder that the file is in. ``~`` is the home folder."""
 
     allowed: str = "a path"
 
     def read(self, value: Any) -> str:
         """Return the path as text."""
-        return Text.read(self, os.fspath(value) if isinstance(value, os.PathLike) else value)
+        path = Text.read(self, os.fspath(value) if isinstance(value, os.PathLike) else value)
+        if "\0" in path:
+            raise WrongValue(value, self.allowed)
+        return _unless_in_use(path, os.path.expanduser(path))
+
+    def parse(self, text: str) -> str:
+        """Return the path without a line ending."""
+        return _unless_in_use(text, Text.parse(self, text))
 
     @staticmethod
     def beside(folder: str, value: Any) -> Any:
         """Return a path as seen from ``folder``; names in colons, as ``:memory:``, are none."""
-        return value if not isinstance(value, str) or not value or value[0] == ":" else os.path.join(folder, value)
+        if not isinstance(value, str) or not value or value[0] == ":" or "\0" in value:
+            return value
+        return _unless_in_use(os.path.join(folder, value), os.path.join(folder, os.path.expanduser(value)))
+
+
+def _unless_in_use(literal: str, meant: str) -> str:
+    """Return the path that is ``meant``, unless the ``literal`` one exists: earlier releases stored data there."""
+    if literal == meant or not os.path.exists(literal):
+        return meant
+    _log.warning("using %r because it exists; move it to %r if that was meant", literal, meant)
+    return literal
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,8 +177,8 @@ class HostPort:
         return str(value)
 
     def parse(self, text: str) -> str:
-        """Return the text."""
-        return text
+        """Return the text without surrounding white space."""
+        return text.strip()
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,31 +193,35 @@ class Choice:
         return f"{', '.join(map(repr, self.words[:-1]))} or {self.words[-1]!r}"
 
     def read(self, value: Any) -> str:
-        """Return the word."""
-        if not isinstance(value, str) or value not in self.words:
+        """Return the word, which may be given in any case; a version such as 1.3 also as a number."""
+        word = str(value).lower() if isinstance(value, str | float) else ""
+        word = _SYNONYMS.get(word, word)
+        if word not in self.words:
             raise WrongValue(value, self.allowed)
-        return value
+        return word
 
     def parse(self, text: str) -> str:
-        """Return the text."""
-        return text
+        """Return the text without surrounding white space."""
+        return text.strip()
 
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """Yes or no."""
+    """True or false; also yes or no, on or off, 1 or 0."""
 
     allowed: str = "true or false"
 
     def read(self, value: Any) -> bool:
         """Return the flag."""
-        if not isinstance(value, bool):
+        if isinstance(value, int) and value in (0, 1):
+            return bool(value)
+        if not isinstance(value, str) or value.lower() not in _FLAGS:
             raise WrongValue(value, self.allowed)
-        return value
+        return _FLAGS[value.lower()]
 
     def parse(self, text: str) -> Any:
-        """Read the words of TOML."""
-        return {"true": True, "false": False}.get(text.lower(), text)
+        """Return the text without surrounding white space."""
+        return text.strip()
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,11 +239,28 @@ class Count:
         """Return the number."""
         if not isinstance(value, int) or isinstance(value, bool) or value < self.least:
             raise WrongValue(value, self.allowed)
+        if value > _LARGEST:
+            raise WrongValue(value, f"at most {_LARGEST}")
         return value
 
     def parse(self, text: str) -> Any:
         """Read the number."""
-        return int(text) if text.isascii() and text.isdigit() else text
+        text = text.strip()
+        return int(text) if text.isascii() and text.isdigit() and len(text) <= 30 else text
+
+
+@dataclass(frozen=True, slots=True)
+class WholeSeconds(Count):
+    """A time in whole seconds: an integer, or text such as ``"10s"``."""
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"whole seconds, at least {self.least}, or text such as '10s'"
+
+    def read(self, value: Any) -> int:
+        """Return the seconds."""
+        return _whole(self, value, _scaled(value, _TIMES))
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,10 +274,16 @@ class Bytes(Count):
 
     def read(self, value: Any) -> int:
         """Return the bytes."""
-        size = _scaled(value, _SIZES)
-        if size is not None and not size.is_integer():
-            raise WrongValue(value, self.allowed)
-        return Count.read(self, value if size is None else int(size))
+        # A lone "m" is milli to Kubernetes and MiB to Docker: not guessed.
+        is_text = isinstance(value, str) and not value.endswith("m")
+        return _whole(self, value, _scaled(value.lower(), _SIZES) if is_text else None)
+
+
+def _whole(kind: Count, value: Any, scaled: Fraction | None) -> int:
+    """Return a plain integer, or the ``scaled`` value of a text with units, which must be whole."""
+    if scaled is not None and (scaled.denominator != 1 or scaled < kind.least):
+        raise WrongValue(value, kind.allowed)
+    return Count.read(kind, value if scaled is None else int(scaled))
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +299,7 @@ class Factor:
 
     def read(self, value: Any) -> float:
         """Return the number."""
-        if not isinstance(value, int | float) or isinstance(value, bool) or not self.least <= value < math.inf:
+        if not isinstance(value, int | float) or isinstance(value, bool) or not self.least <= value <= _LARGEST:
             raise WrongValue(value, self.allowed)
         return float(value)
 
@@ -239,7 +310,7 @@ class Factor:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A time: seconds, or text such as ``"150ms"``, ``"5m"``; above 0, or with ``zero`` at least 0.
+    """A time: seconds, or text such as ``"150ms"``, ``"1m30s"``; above 0, or with ``zero`` at least 0.
 
     With ``optional``, false means that there is none.
     """
@@ -259,7 +330,7 @@ class Span:
             return None
         seconds = value.total_seconds() if isinstance(value, timedelta) else _scaled(value, _TIMES)
         seconds = value if seconds is None else seconds
-        if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < math.inf:
+        if not isinstance(seconds, int | float | Fraction) or isinstance(seconds, bool) or not 0 <= seconds <= _LARGEST:
             raise WrongValue(value, self.allowed)
         if not seconds and not self.zero:
             raise WrongValue(value, self.allowed)
@@ -267,7 +338,7 @@ class Span:
 
     def parse(self, text: str) -> Any:
         """Read the number, if it is one."""
-        return False if text.lower() == "false" else _number(text)
+        return False if text.strip().lower() in ("false", "no", "off") else _number(text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,7 +384,9 @@ class Listing:
         return tuple(_read_item(self.item, item, f"[{number}]") for number, item in enumerate(value))
 
     def parse(self, text: str) -> list[Any]:
-        """Split the text."""
+        """Split the text. An empty variable is no list of secrets: whatever was to fill it has probably failed."""
+        if is_secret(self) and not text.strip():
+            raise InvalidVariable("is set but empty; give it a value, or unset the variable")
         return [self.item.parse(part.strip()) for part in text.split(",")] if text.strip() else []
 
 
@@ -339,6 +412,9 @@ class Table:
         pairs = [part.partition("=") for part in text.split(",")] if text.strip() else []
         if not all(equals for _, equals, _ in pairs):
             return text
+        for name, count in Counter(name.strip() for name, _, _ in pairs).items():
+            if count > 1:
+                raise InvalidVariable(f"has the name {shown(name, 100)} more than once")
         return {name.strip(): self.item.parse(value.strip()) for name, _, value in pairs}
 
 
@@ -354,10 +430,14 @@ def _number(text: str) -> Any:
     try:
         return float(text)
     except ValueError:
-        return text
+        return text.strip()
 
 
-def _scaled(value: Any, units: Mapping[str, float]) -> float | None:
-    """Return a quantity with a unit in the first unit's terms; None for anything else."""
-    found = _QUANTITY.fullmatch(value) if isinstance(value, str) else None
-    return None if found is None or found[2] not in units else float(found[1]) * units[found[2]]
+def _scaled(value: Any, units: Mapping[str, Fraction | int]) -> Fraction | None:
+    """Return the sum of numbers with units, such as ``1m30s``, in the unit whose factor is 1; else None."""
+    if not isinstance(value, str) or not value or _QUANTITY.sub("", value):
+        return None
+    parts = _QUANTITY.findall(value)
+    if not all(unit in units for _, unit in parts):
+        return None
+    return sum((Fraction(number) * units[unit] for number, unit in parts), Fraction())

@@ -12,7 +12,6 @@ from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
 from orbit_net.node.kinds import (
     Choice,
-    Count,
     FilePath,
     Flag,
     HostPort,
@@ -22,6 +21,7 @@ from orbit_net.node.kinds import (
     Table,
     Text,
     ValueKind,
+    WholeSeconds,
     WrongValue,
     is_secret,
 )
@@ -125,7 +125,7 @@ class DirectorySettings(_Section):
         "what the keys of the directory begin with",
         "/orbit",
     )
-    lease: int = key(Count(2), "seconds after which a silent node is taken for dead", 10)
+    lease: int = key(WholeSeconds(2), "seconds after which a silent node is taken for dead", 10)
 
     @property
     def tls(self) -> TlsConfig | None:

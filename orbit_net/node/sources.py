@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import codecs
+import os
 import re
 import tomllib
 from collections.abc import Mapping
@@ -11,12 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.checks import shown
 from orbit_net.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
-from orbit_net.node.kinds import FilePath, WrongValue
+from orbit_net.node.kinds import FilePath, InvalidVariable, WrongValue
 from orbit_net.node.mistakes import ConfigurationMistake, ConfigurationMistakes
 from orbit_net.node.toml_places import lines_of
 
 if TYPE_CHECKING:
-    import os
     from collections.abc import Iterator
 
 __all__ = ["FILE_VARIABLE", "Setting", "Settings", "read_settings"]
@@ -30,6 +31,8 @@ _VARIABLES: Final = {key.variable: key for key in KEYS.values()}
 _OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
 """Kubernetes tells each pod of each service, also of one that is called ``orbit-net``: ORBIT_NET_SERVICE_HOST …"""
 _POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
+_MAX_UNKNOWN: Final = 20
+"""Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +74,14 @@ def read_settings(
 
     Raises :class:`ConfigurationMistakes` for a file that cannot be read, or is no TOML.
     """
-    words = [*_of_program(given), *(() if file is None else _of_file(Path(file))), *_of_environment(environment)]
+    of_file = () if file is None else _of_file(Path(os.path.expanduser(os.fspath(file).rstrip("\r\n"))))
+    words = [*_of_program(given), *of_file, *_of_environment(environment)]
     found: dict[str, Setting] = {}
     mistakes = []
+    unknown = [word for word in words if word.key not in KEYS and word.key not in SECTIONS]
+    if omitted := unknown[_MAX_UNKNOWN:]:
+        words = [word for word in words if word.key in KEYS or word.key in SECTIONS] + unknown[:_MAX_UNKNOWN]
+        mistakes.append(omitted[0].mistake(f"and {len(omitted):,} more unknown keys"))
     for word in words:
         try:
             value = _checked(word)
@@ -104,6 +112,8 @@ def _checked(word: _Word) -> Any:
     key = KEYS.get(word.key)
     if key is None:
         raise _Wrong(word.mistake(_unknown(word)))
+    if isinstance(word.value, InvalidVariable):
+        raise _Wrong(word.mistake(f"{word.key} {word.value}"))
     try:
         return key.kind.read(word.value)
     except WrongValue as error:
@@ -115,10 +125,9 @@ def _checked(word: _Word) -> Any:
 def _unknown(word: _Word) -> str:
     if word.key in SECTIONS:
         return f"{word.key} is {shown(word.value, 100)}; it must be a table, [{word.key}]"
-    if word.place.startswith("$"):
-        like = max(_VARIABLES, key=lambda name: _likeness(name, word.key))
-        return f"{word.key} is not known; the nearest is {like}"
-    return f"{word.key} is not known; the nearest is {nearest(word.key)}"
+    key = word.key if len(word.key) <= 100 else f"{word.key[:100]}…"
+    like = max(_VARIABLES, key=lambda name: _likeness(name, key)) if word.place.startswith("$") else nearest(key)
+    return f"{key} is not known; the nearest is {like}"
 
 
 def _likeness(one: str, other: str) -> float:
@@ -139,20 +148,28 @@ def _of_environment(environment: Mapping[str, str]) -> Iterator[_Word]:
     for variable, text in sorted(environment.items()):
         key = _VARIABLES.get(variable)
         if key is not None:
-            yield _Word(key.name, key.kind.parse(text), f"${variable}")
+            try:
+                value = key.kind.parse(text)
+            except InvalidVariable as error:
+                value = error
+            yield _Word(key.name, value, f"${variable}")
         elif variable.startswith(PREFIX) and variable != FILE_VARIABLE and not _OF_KUBERNETES.search(variable):
             yield _Word(variable, text, f"${variable}")
 
 
 def _of_file(file: Path) -> Iterator[_Word]:
     text = _text(file)
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
     try:
-        content = tomllib.loads(text)
+        content, lines = tomllib.loads(text), lines_of(text)
     except tomllib.TOMLDecodeError as error:
         position = _POSITION.search(str(error))
         line = position[1] if position else len(text.splitlines())
         raise _unreadable(f"{file}:{line}", f"this is no TOML: {_POSITION.sub('', str(error))}") from None
-    lines = lines_of(text)
+    except RecursionError:
+        raise _unreadable(str(file), "arrays or tables are nested too deeply") from None
+    except ValueError:  # Python's limit on the digits of an int
+        raise _unreadable(str(file), "a number has too many digits") from None
     for path, value in _values(content):
         name = ".".join(path)
         if name in KEYS and isinstance(KEYS[name].kind, FilePath):
@@ -164,7 +181,9 @@ def _of_file(file: Path) -> Iterator[_Word]:
 
 def _text(file: Path) -> str:
     try:
-        return file.read_text("utf-8")
+        data = file.read_bytes()
+        # Editors on Windows write a byte order mark, and PowerShell 5 redirects in UTF-16.
+        return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
     except OSError as error:
         raise _unreadable(str(file), f"the file cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import tomllib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 __all__ = ["lines_of"]
+
+_DEPTH: Final = 3
+"""Names in the longest path that an error points at: section, key, and name in a table."""
+_CLOSERS: Final = ("]", "}", '"""', "'''")
 
 
 def lines_of(text: str) -> dict[tuple[str, ...], int]:
@@ -20,9 +24,11 @@ def lines_of(text: str) -> dict[tuple[str, ...], int]:
     found: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     statement, begin = "", 0
-    for number, line in enumerate(text.splitlines(keepends=True), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         begin = begin if statement else number
-        statement += line
+        statement += f"{line}\n"
+        if begin != number and not any(closer in line for closer in _CLOSERS):
+            continue
         try:
             read = tomllib.loads(statement)
         except tomllib.TOMLDecodeError:
@@ -39,10 +45,10 @@ def lines_of(text: str) -> dict[tuple[str, ...], int]:
     return found
 
 
-def _paths(value: Any) -> Iterator[tuple[str, ...]]:
+def _paths(value: Any, depth: int = _DEPTH) -> Iterator[tuple[str, ...]]:
     """Yield the path of each value, those of tables before what they have."""
-    if isinstance(value, dict):
+    if depth and isinstance(value, dict):
         for name, inner in value.items():
             yield (name,)
-            for path in _paths(inner):
+            for path in _paths(inner, depth - 1):
                 yield (name, *path)

@@ -20,12 +20,15 @@ class ClusterSecret:
     runs: add the new one behind the old on every node, then put it first, then drop the old one; :meth:`replace` does
     each step. Connections that are open stay. No text of ours has a secret in it.
 
+    A secret is accepted with and without a trailing line ending, so nodes may read one file in different ways.
+
     The secret itself is never sent (HMAC, RFC 2104, over nonces of both sides), but without TLS whoever can change what
     is on the line can take over a connection that has proved itself.
     """
 
     def __init__(self, *secrets: str | bytes) -> None:
         self._secrets: tuple[bytes, ...] = ()
+        self._accepted: tuple[bytes, ...] = ()
         self.replace(*secrets)
 
     def replace(self, *secrets: str | bytes) -> None:
@@ -38,6 +41,9 @@ class ClusterSecret:
         if not given or min(map(len, given)) < _LEAST:
             # Not the value: it would stand in a log.
             raise ConfigurationError(f"a cluster's secret needs at least {_LEAST} bytes")
+        # What is shown stays as it was given: nodes of earlier releases accept nothing else.
+        bare = [secret.strip() for secret in given if len(secret.strip()) >= _LEAST]
+        self._accepted = tuple(dict.fromkeys([*given, *(one + end for one in bare for end in (b"", b"\n", b"\r\n"))]))
         self._secrets = tuple(given)
 
     def prove(self, asked: bytes, own: bytes, node: str) -> bytes:
@@ -46,7 +52,7 @@ class ClusterSecret:
 
     def answer(self, code: bytes, asked: bytes, own: bytes, node: str) -> bytes | None:
         """Return what shows the node that this side knows its secret as well; None if its proof is none."""
-        for secret in self._secrets:
+        for secret in self._accepted:
             # By the secret that the node has shown: while it changes, that may be the only one of ours that it has.
             if hmac.compare_digest(_code(secret, "client", asked, own, node), code):
                 return _code(secret, "server", asked, own, node)
@@ -54,7 +60,7 @@ class ClusterSecret:
 
     def confirms(self, answer: bytes, asked: bytes, own: bytes, node: str) -> bool:
         """Whether that is the answer of one who knows the secret by which the node has proved itself."""
-        return any(hmac.compare_digest(_code(secret, "server", asked, own, node), answer) for secret in self._secrets)
+        return any(hmac.compare_digest(_code(secret, "server", asked, own, node), answer) for secret in self._accepted)
 
     def __repr__(self) -> str:
         return f"<ClusterSecret, {len(self._secrets)} accepted>"

@@ -20,6 +20,7 @@ from orbit_net.node.kinds import (
     SpanRange,
     Table,
     Text,
+    WholeSeconds,
 )
 from orbit_net.node.sources import read_settings
 
@@ -32,13 +33,14 @@ WRONG = {
     HostPort: ("5", "'no port'"),
     Factor: ("'twice'", "0.5"),
     FilePath: ("5", "''"),
-    Flag: ("1", "'maybe'"),
+    Flag: ("2", "'maybe'"),
     Listing: ("{ a = 1 }", "['']"),
     Secret: ("5", "''"),
     Span: ("[1]", "-1"),
     SpanRange: ("1", "[2, 1]"),
     Table: ("5", "{ a = '' }"),
     Text: ("5", "''"),
+    WholeSeconds: ("[1]", "'2500ms'"),
 }
 """For each kind a value of a wrong type, and one of the right type that is not allowed, as TOML has them."""
 

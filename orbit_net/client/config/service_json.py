@@ -35,7 +35,7 @@ def read_service_config(config: str | Mapping[str, Any], kind: Callable[..., Con
     """Return what ``kind`` makes of the fields of ``config``; see ``ServiceConfig.from_json``, whose class is given."""
     if isinstance(config, str):
         try:
-            config = read_json(config)
+            config = read_json(config.removeprefix("\ufeff"))
         except ValueError as error:
             raise ConfigurationError(f"the service config is not JSON: {error}") from None
     root = _Node("", config)
