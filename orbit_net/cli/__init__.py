@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from orbit_net.cli.application import COMMANDS
+from orbit_net.cli.encoding import tolerate_any_output
 from orbit_net.extras import install_command
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         _leave_out_directory()
         arguments = sys.argv[1:]
+    tolerate_any_output()
     command = COMMANDS.get(arguments[0]) if arguments else None
     if command is None or not command.is_plain:
         try:

@@ -4,15 +4,19 @@ import json as json_format
 import os
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from orbit_net.cli.parameters import Json
-from orbit_net.node import ConfigurationMistakes, NodeConfig
+from orbit_net.errors import ConfigurationError
+from orbit_net.net import Credentials
+from orbit_net.node import ConfigurationMistake, ConfigurationMistakes, NodeConfig
 from orbit_net.node.keys import KEYS, PEERS, Key
-from orbit_net.node.sources import FILE_VARIABLE, Setting, read_settings
+from orbit_net.node.kinds import FilePath
+from orbit_net.node.sources import FILE_VARIABLE, Setting, Settings, read_settings
 
 __all__ = ["app"]
 
@@ -31,14 +35,15 @@ AnyFile = Annotated[
 def check(file: File, *, json: Json = False) -> int:
     """Say whether a configuration is right; all that is wrong with it at once, each with its line. Exit status 1 then.
 
-    What the file leaves to the environment is taken from there.
+    What the file leaves to the environment is taken from there. Certificates and keys are loaded too.
 
     Example::
 
       orbit-net config check a.toml
     """
     try:
-        NodeConfig.load(file)
+        settings = read_settings(file, os.environ, {})
+        _check_certificates(NodeConfig.of(replace(settings, mistakes=(*settings.mistakes, *_unreadable(settings)))))
     except ConfigurationMistakes as error:
         if not json:
             raise
@@ -47,6 +52,31 @@ def check(file: File, *, json: Json = False) -> int:
         return 1
     print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: right")
     return 0
+
+
+def _unreadable(settings: Settings) -> Iterator[ConfigurationMistake]:
+    """Yield an error for each certificate or key file that cannot be opened."""
+    for name, setting in settings.keys.items():
+        # The data folder is created at the first start. PEM text is no path, and must not be printed.
+        if isinstance(KEYS[name].kind, FilePath) and name != "node.data" and "-----" not in (setting.value or "-----"):
+            try:
+                Path(setting.value).open("rb").close()
+            except OSError as error:
+                text = f"{name}: cannot read {setting.value}: {error.strerror}"
+                yield ConfigurationMistake(name, text, setting.place)
+
+
+def _check_certificates(config: NodeConfig) -> None:
+    """Load certificates and keys as the node would. Raises :class:`ConfigurationMistakes`."""
+    mistakes = []
+    for section in ("security", "directory"):
+        try:
+            if tls := getattr(getattr(config, section), "tls", None):
+                Credentials.for_client(tls)
+        except ConfigurationError as error:
+            mistakes.append(ConfigurationMistake(section, f"{section}: {error}"))
+    if mistakes:
+        raise ConfigurationMistakes(mistakes)
 
 
 @app.command()

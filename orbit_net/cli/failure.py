@@ -32,9 +32,12 @@ def report(error: Exception) -> int:
     if isinstance(error, RpcError):
         print_lines(status_lines(error, map(repr, error.rich_details)))
         return RPC_STATUS + error.status.value
-    if isinstance(error, Failure | OrbitError):
+    if isinstance(error, Failure):
+        print_lines([f"orbit-net: {_indented(str(error))}"])
+        return error.status
+    if isinstance(error, OrbitError):
         print_lines([f"orbit-net: {error}"])
-        return error.status if isinstance(error, Failure) else 1
+        return 1
     raise error
 
 
@@ -42,13 +45,18 @@ def status_lines(error: RpcError, details: Iterable[str]) -> Iterable[str]:
     """Yield what is shown of the status of a failed call, as grpcurl does."""
     yield "ERROR:"
     yield f"  Code: {error.status.name.title().replace('_', '')}"
-    yield f"  Message: {error.message or ''}"
+    yield f"  Message: {_indented(error.message or '')}"
     for number, detail in enumerate(details, 1):
         if number == 1:
             yield "  Details:"
         first, *others = detail.split("\n")
         yield f"  {number})\t{first}"
         yield from (f"    \t{line}" for line in others)
+
+
+def _indented(text: str) -> str:
+    """Indent all lines but the first, so that a peer's text cannot pass for a line of ours."""
+    return text.replace("\n", "\n    ")
 
 
 def print_lines(lines: Iterable[str]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit_net.cli.encoding import is_unicode_output
 from orbit_net.printable import printable
 
 if TYPE_CHECKING:
@@ -13,6 +14,6 @@ __all__ = ["readable"]
 
 
 def readable(dump: Callable[[bool], str]) -> str:
-    """Return what ``dump(ensure_ascii)`` gives: with escapes for all that is not ASCII, where something would act."""
+    """Return what ``dump(ensure_ascii)`` gives: in ASCII if it has control characters or the output is not UTF-8."""
     text = dump(False)
-    return text if printable(text, "\n") == text else dump(True)
+    return text if is_unicode_output() and printable(text, "\n") == text else dump(True)

@@ -8,6 +8,7 @@ import anyio
 import typer
 
 from orbit_net.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net.cli.encoding import argument_text
 from orbit_net.cli.etcd_session import any_member
 from orbit_net.cli.failure import Failure
 from orbit_net.cli.homes import ask_homes
@@ -154,9 +155,12 @@ def resolve(
 
 def _find(target: str, connection: ConnectionOptions, identity: str) -> list[OpenTransactionReport]:
     """Return the parts that a node has in the one transaction whose id begins so."""
-    request = ListTransactionsRequest()
+    request = ListTransactionsRequest(id_prefix=argument_text(identity))
     answer = _ask(target, connection, lambda stub: stub.list_transactions(request))
+    # A node of an earlier release ignores the prefix.
     found = [one for one in answer.transactions if one.transaction_id.startswith(identity.lower())]
+    if not found and answer.more:
+        raise Failure(f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all")
     if not found:
         raise Failure(f"{target} has no transaction {identity} that has not ended")
     if len({one.transaction_id for one in found}) > 1:

@@ -88,6 +88,7 @@ class OperatorService(OperatorServiceBase):
         found = self._doubtful(now)
         if not request.in_doubt:
             found += self._coordinated(now)
+        found = [one for one in found if one.transaction_id.startswith(request.id_prefix.lower())]
         found.sort(key=lambda one: -one.age)
         most = min(request.limit or _MOST, _MOST)
         return ListTransactionsResponse(transactions=found[:most], more=len(found) > most)

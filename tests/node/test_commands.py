@@ -1,5 +1,6 @@
 """The commands of a node: ``serve``, ``config`` and ``tx``."""
 
+import io
 import json
 import os
 import signal
@@ -14,10 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+import anyio
 import pytest
 from anyio.from_thread import start_blocking_portal
 
 from orbit_net.cli import main
+from orbit_net.errors import InvocationFailed
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.node.keys import KEYS
@@ -53,6 +56,14 @@ class Parrot:
     async def say(self, text: str) -> str:
         """Say it."""
         return text
+
+    async def complain(self, text: str) -> None:
+        """Fail with it."""
+        raise InvocationFailed(text)
+
+    async def hang(self) -> None:
+        """Never return."""
+        await anyio.sleep_forever()
 
 
 @pytest.fixture(scope="module")
@@ -94,6 +105,17 @@ def test_tx(operated, capsys):
     assert (left["transaction_id"], left["role"], left["actors"]) == (second, "participant", ["Purse/ann-4"])
 
 
+def test_tx_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
+    monkeypatch.setattr("orbit_net.node.operator_service._MOST", 1)
+    for number in (8, 9):
+        identity = TransactionId(f"{number}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), number)
+        operated.prepare(purse(f"bob-{number}"), identity)
+    for prefix in ("9F2A", "8f2a"):
+        assert main(["tx", "show", "--plaintext", operated.address, prefix]) == 0
+        assert main(["tx", "resolve", "--plaintext", operated.address, prefix, "--abort"]) == 0
+        assert capsys.readouterr().out.endswith(f" is aborted for Purse/bob-{prefix[0]}\n")
+
+
 def test_an_actor_with_a_name_that_acts(operated, capsys):
     """Whoever names an actor gives no orders to the terminal of an operator."""
     identity = TransactionId("5f2a0000-0000-4000-8000-000000000000", NodeId("lost"), 5)
@@ -130,6 +152,48 @@ def test_invoke(operated, capsys):
     assert main([*call, '{"number": 2}']) == 0
     assert main([*call, "[3]", "--json"]) == 0
     assert capsys.readouterr().out == "2\n5\n"
+
+
+def test_invoke_reads_a_file_or_standard_input(operated, capsys, tmp_path, monkeypatch):
+    file = tmp_path / "arguments.json"
+    file.write_text('{"text": "Zoë"}\n', "utf-8-sig")
+    with file.open() as opened:
+        monkeypatch.setattr("orbit_net.cli.requests._STANDARD_INPUT", opened.fileno())
+        for source in (f"@{file}", "-"):
+            assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", source]) == 0
+            assert capsys.readouterr().out == '"Zoë"\n'
+
+
+@pytest.mark.parametrize("arguments", ["{" + "x" * 40_000, f'"{"x" * 40_000}"', f'["{"x" * 40_000}"]'], ids=len)
+def test_invoke_shortens_bad_arguments(arguments, operated, capsys):
+    assert main(["invoke", "--plaintext", operated.address, "Counter/x", "add", arguments]) != 0
+    assert 0 < len(capsys.readouterr().err) < 500
+
+
+def test_invoke_indents_the_lines_of_an_actors_error(operated, capsys):
+    assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "complain", r'["a\nforged"]']) == 1
+    errors = capsys.readouterr().err
+    assert "forged" in errors
+    assert "\nforged" not in errors
+
+
+@pytest.mark.slow
+def test_invoke_names_what_it_waits_for(operated, capsys, monkeypatch):
+    monkeypatch.setattr("orbit_net.cli.invoke._NOTICE_AFTER", 0)
+    assert main(["invoke", "--plaintext", operated.address, "Parrot/stuck", "hang", "--max-time=1"]) == 68
+    errors = capsys.readouterr().err
+    assert "orbit-net: waiting for Parrot/stuck to return from hang" in errors
+    assert "Message: timed out waiting for Parrot/stuck to return from hang" in errors
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
+def test_invoke_and_status_print_in_any_encoding(encoding, operated, monkeypatch):
+    monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
+    as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")
+    assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", as_in_an_ascii_locale]) == 0
+    assert output.buffer.getvalue() == b'"Zo\\u00eb \\u6587"\n'
+    main(["status", "--plaintext", operated.address])
+    assert operated.address.encode() in output.buffer.getvalue()
 
 
 def test_a_value_that_acts(operated, capsys):
@@ -207,6 +271,19 @@ def test_config_check(tmp_path, capsys):
     assert main(["config", "check", str(file), "--json"]) == 1
     found = json.loads(capsys.readouterr().out)
     assert (found["valid"], len(found["mistakes"]), found["mistakes"][1]["place"]) == (False, 2, f"{file}:2")
+
+
+def test_config_check_loads_certificates(tmp_path, capsys):
+    file = tmp_path / "a.toml"
+    file.write_text("[node]\nname = 'a'\n[security]\ncertificate = 'a.pem'\nprivate_key = 'a.key'\n", "utf-8")
+    assert main(["config", "check", str(file)]) == 1
+    errors = capsys.readouterr().err
+    assert f"{file}:4: security.certificate: cannot read {tmp_path / 'a.pem'}: No such file" in errors
+    assert f"{file}:5: security.private_key: cannot read" in errors
+    for name in ("a.pem", "a.key"):
+        (tmp_path / name).write_text("not PEM")
+    assert main(["config", "check", str(file)]) == 1
+    assert "a.pem" in capsys.readouterr().err
 
 
 # --- serve -------------------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ from orbit_net.cli.bench.progress import show_progress
 from orbit_net.cli.bench.report import BenchmarkReport
 from orbit_net.cli.bench.summary import summary_lines
 from orbit_net.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net.cli.encoding import is_unicode_output
 from orbit_net.cli.failure import Failure
 from orbit_net.cli.option import option
 from orbit_net.cli.parameters import Json, Target
@@ -164,7 +165,8 @@ def _print(report: BenchmarkReport, form: ReportFormat) -> None:
         for line in summary_lines(report):
             console.print(line, soft_wrap=True)
     else:
-        print(_text(report, form))
+        text = _text(report, form)  # only a page has characters beyond ASCII, and it declares UTF-8
+        print(text if is_unicode_output() else text.encode("ascii", "xmlcharrefreplace").decode())
 
 
 def _text(report: BenchmarkReport, form: ReportFormat) -> str:

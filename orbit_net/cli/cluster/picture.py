@@ -8,6 +8,7 @@ from rich.cells import cell_len, set_cell_size
 from rich.text import Text
 
 from orbit_net.cli.cluster.table import Tone
+from orbit_net.cli.encoding import is_unicode_output
 from orbit_net.printable import printable
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def _line(cells: Sequence[Text], columns: Sequence[Column], widths: dict[int, in
         text = cells[place].copy()
         missing = width - cell_len(text.plain)
         if missing < 0:
-            text = Text(f"{set_cell_size(text.plain, width - 1)}…", text.style)
+            text = Text(f"{set_cell_size(text.plain, width - 1)}{'…' if is_unicode_output() else '~'}", text.style)
         if columns[place].is_number:
             text.pad_left(max(0, missing))
         elif place != last or style == "reverse":

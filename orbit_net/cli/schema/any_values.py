@@ -19,15 +19,18 @@ if TYPE_CHECKING:
 __all__ = ["reveal"]
 
 _UNKNOWN: Final = "orbit_net.cli.Unknown"
+_MAX_DEPTH: Final = 100
 
 
-async def reveal(schema: Schema, message: Any) -> None:
+async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:
     """Have the types of all Anys in ``message`` in the pool of ``schema``.
 
     One that cannot be found is replaced by a message whose JSON tells its type, an error and its bytes, as grpcurl
     does.
     """
     for value in _values_in(message):
+        if depth >= _MAX_DEPTH:
+            raise Failure(f"the message has Any values nested more than {_MAX_DEPTH} deep")
         name = value.type_url.rpartition("/")[2]
         if not name:
             continue
@@ -39,7 +42,7 @@ async def reveal(schema: Schema, message: Any) -> None:
             await _replace(schema, value, name)
             continue
         inner = parsed(kind, value.value)
-        await reveal(schema, inner)
+        await reveal(schema, inner, depth + 1)
         value.value = inner.SerializeToString()
 
 

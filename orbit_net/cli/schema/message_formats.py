@@ -24,6 +24,7 @@ __all__ = ["JsonFormat", "MessageFormat", "TextFormat"]
 
 _TYPE: Final = re.compile(r'"@type"\s*:\s*"(?:[^"]*/)?([\w.]+)"')
 _UNKNOWN_FIELD: Final = re.compile(r'Message type "([\w.]+)" has no field named "([^"]*)"')
+_UNKNOWN_TYPE: Final = re.compile(r"descriptor by type_url: (?:\S*/)?(\w+(?:\.\w+)*)")
 _FAILED_FIELD: Final = re.compile(r"Failed to parse (\w+) field")
 
 
@@ -57,13 +58,19 @@ class JsonFormat:
 
     async def read(self, document: Document, kind: Any) -> Any:
         """Return the message of a class that a document holds."""
-        for name in _TYPE.findall(document.text):
-            await self._schema.message_class(name)
+        # Only the parser knows whether "@type" is in an Any. In a Struct or a map it is an ordinary key.
+        missing = {}
+        for name in dict.fromkeys(_TYPE.findall(document.text)):
+            try:
+                await self._schema.message_class(name)
+            except Failure as failure:
+                missing[name] = failure
         message = kind()
         try:
             json_format.Parse(document.text, message, self._takes_unknown, self._schema.pool)
         except json_format.ParseError as error:
-            raise self._failure(error, document) from error
+            unknown = _UNKNOWN_TYPE.search(str(error))
+            raise missing.get(unknown[1] if unknown else "") or self._failure(error, document) from error
         return message
 
     def _failure(self, error: Exception, document: Document) -> Failure:
@@ -92,7 +99,8 @@ class JsonFormat:
                 ensure_ascii=is_ascii,
                 always_print_fields_with_no_presence=self._emits_defaults,
             )
-        except (json_format.SerializeToJsonError, ValueError) as error:  # a time beyond the year 9999, for one
+        # For example a time beyond the year 9999, or deep messages within Anys.
+        except (json_format.SerializeToJsonError, ValueError, TypeError, RecursionError) as error:
             text = f"JSON has no form for this {message.DESCRIPTOR.full_name}; --format text has one: {error}"
             raise Failure(text) from error
         return text
@@ -124,14 +132,17 @@ class TextFormat:
         message = kind()
         try:
             text_format.Parse(document.text, message, descriptor_pool=self._schema.pool)
-        except text_format.ParseError as error:
+        except (text_format.ParseError, RecursionError) as error:
             raise Failure(f"the request is no text of a {kind.DESCRIPTOR.full_name}: {error}") from error
         return message
 
     async def write(self, message: Any) -> str:
         """Return the text of a message."""
         await reveal(self._schema, message)
-        text: str = text_format.MessageToString(message, descriptor_pool=self._schema.pool)
+        try:
+            text: str = text_format.MessageToString(message, descriptor_pool=self._schema.pool)
+        except RecursionError:
+            raise Failure(f"this {message.DESCRIPTOR.full_name} is nested too deeply to be shown") from None
         return printable(text, "\n").removesuffix("\n")
 
 

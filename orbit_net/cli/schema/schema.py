@@ -81,6 +81,8 @@ class Schema:
     async def message_class(self, name: str) -> Any:
         """Return the class of a message; raises :class:`Failure` if there is none, or what it needs is missing."""
         symbol = await self.require(name.removeprefix("."))
+        if symbol.kind != "a message":
+            raise Failure(f"{symbol.name} is {symbol.kind}, not a message")
         await self._pool(symbol.file)
         return GetMessageClass(self.pool.FindMessageTypeByName(symbol.name))
 

@@ -265,6 +265,9 @@ class ListTransactionsRequest(_pb.Message, name="orbit.node.ListTransactionsRequ
     limit: "int" = _pb.field(2, "uint32")
     """At most so many; 0 for 1,000."""
 
+    id_prefix: "str" = _pb.field(3, "string")
+    """Only those whose id starts with this text."""
+
 
 @dataclass(eq=False, repr=False)
 class ListTransactionsResponse(_pb.Message, name="orbit.node.ListTransactionsResponse", pool=default_message_pool):
