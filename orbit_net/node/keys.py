@@ -70,6 +70,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
     "server": {
         "max_concurrent_streams": (Count(), "calls at a time on one connection"),
         "max_receive_message": (Bytes(), "the size of a request; without it, that of `transport.max_message_size`"),
+        "max_header_list": (Bytes(1_024), "the size of a request's headers"),
         "compression": (Choice(("gzip", "deflate")), "how replies are compressed; without it, they are not"),
         "backlog": (Count(), "connections that the system holds before they are accepted"),
         "hide_methods": (Flag(), "have interceptors see calls of methods that do not exist"),
@@ -86,6 +87,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "retry_backoff_multiplier": (Factor(), "how much longer each further pause is"),
         "tcp_keepalive": (_MAYBE, "the same silence for the system's own probes"),
         "http2_adaptive_window": (Flag(), "let windows grow to what the line holds"),
+        "max_header_list": (Bytes(1_024), "the size of a response's headers, and of its trailers"),
     },
     "actors": {
         "idle": (_TIME, "after so long without an invocation an actor is deactivated"),

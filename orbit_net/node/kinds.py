@@ -40,7 +40,14 @@ __all__ = [
 
 _log = logging.getLogger("orbit_net.node")
 
-_TIMES: Final = {"us": Fraction(1, 10**6), "ms": Fraction(1, 1_000), "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_TIMES: Final[Mapping[str, Fraction | int]] = {
+    "us": Fraction(1, 10**6),
+    "ms": Fraction(1, 1_000),
+    "s": 1,
+    "m": 60,
+    "h": 3_600,
+    "d": 86_400,
+}
 _SIZES: Final = {"b": 1} | {
     prefix + suffix: base**power
     for power, prefix in enumerate("kmgt", 1)

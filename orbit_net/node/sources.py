@@ -6,6 +6,7 @@ import codecs
 import os
 import re
 import tomllib
+import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.checks import shown
 from orbit_net.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
-from orbit_net.node.kinds import FilePath, InvalidVariable, WrongValue
+from orbit_net.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
 from orbit_net.node.mistakes import ConfigurationMistake, ConfigurationMistakes
 from orbit_net.node.toml_places import lines_of
 
@@ -31,6 +32,8 @@ _VARIABLES: Final = {key.variable: key for key in KEYS.values()}
 _OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
 """Kubernetes tells each pod of each service, also of one that is called ``orbit-net``: ORBIT_NET_SERVICE_HOST …"""
 _POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
+_PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
+"""Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
 _MAX_UNKNOWN: Final = 20
 """Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
 
@@ -164,16 +167,21 @@ def _of_file(file: Path) -> Iterator[_Word]:
         content, lines = tomllib.loads(text), lines_of(text)
     except tomllib.TOMLDecodeError as error:
         position = _POSITION.search(str(error))
-        line = position[1] if position else len(text.splitlines())
-        raise _unreadable(f"{file}:{line}", f"this is no TOML: {_POSITION.sub('', str(error))}") from None
+        line = position[1] if position else text.removesuffix("\n").count("\n") + 1
+        pasted = _PASTED.search(text.split("\n")[int(line) - 1])
+        hint = f"; the line contains a {unicodedata.name(pasted[0]).lower()}" if pasted else ""
+        raise _unreadable(f"{file}:{line}", f"this is no TOML: {_POSITION.sub('', str(error))}{hint}") from None
     except RecursionError:
         raise _unreadable(str(file), "arrays or tables are nested too deeply") from None
     except ValueError:  # Python's limit on the digits of an int
         raise _unreadable(str(file), "a number has too many digits") from None
     for path, value in _values(content):
         name = ".".join(path)
-        if name in KEYS and isinstance(KEYS[name].kind, FilePath):
+        kind = KEYS[name].kind if name in KEYS else None
+        if isinstance(kind, FilePath):
             value = FilePath.beside(str(file.parent), value)
+        elif isinstance(kind, Count | Factor | Span) and isinstance(value, str):
+            value = kind.parse(value)  # templates quote numbers
         names = value if isinstance(value, Mapping) else ()
         inner = {f".{one}": f"{file}:{lines.get((*path, one), 1)}" for one in names}
         yield _Word(name, value, f"{file}:{lines.get(path, 1)}", inner)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from h2.errors import ErrorCodes
 
+from orbit_net.checks import Seconds, seconds, settle
 from orbit_net.errors import ConfigurationError, RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -38,9 +39,10 @@ class FloodLimits:
     empty: int = 10
     continuations: int = 64
     control_backlog: int = 65_536
-    reset_grace: float = 0.05
+    reset_grace: Seconds = seconds(0.05)
 
     def __post_init__(self) -> None:
+        settle(self, "reset_grace")
         for name in self.__slots__:
             value = getattr(self, name)
             if value <= 0:

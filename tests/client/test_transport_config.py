@@ -24,6 +24,7 @@ def test_the_documented_defaults():
         "retry_backoff_multiplier": 2.0,
         "tcp_keepalive": 10.0,
         "http2_adaptive_window": True,
+        "max_header_list": 16_384,
     }
 
 
@@ -40,6 +41,7 @@ def test_the_channel():
     ).channel_settings()
     assert (settings.max_receive_message, settings.max_send_message, settings.connect_timeout) == (100, 100, 1.5)
     assert (settings.backoff.initial, settings.backoff.multiplier, settings.backoff.maximum) == (0.5, 3.0, 5.0)
+    assert TransportConfig(max_header_list=65_536).channel_settings().max_header_list == 65_536
     assert TransportConfig(retry_backoff_initial=9).channel_settings().backoff.maximum == 9
 
 

@@ -47,6 +47,7 @@ class TransportConfig:
       by ± 20 %, two minutes at most. A lost connection is made again by the next call, but not more often than once in
       ``retry_backoff_initial``.
     - ``http2_adaptive_window``: windows grow to what the line holds.
+    - ``max_header_list``: the size of a response's headers, and of its trailers.
     """
 
     max_connections_per_endpoint: int = 10
@@ -60,12 +61,14 @@ class TransportConfig:
     retry_backoff_multiplier: float = 2.0
     tcp_keepalive: OptionalSeconds = optional_seconds(10.0)
     http2_adaptive_window: bool = True
+    max_header_list: int = 16_384
 
     def __post_init__(self) -> None:
         settle(self, "connect_timeout", "request_timeout", "retry_backoff_initial")
         settle(self, "keep_alive_interval", "keep_alive_timeout", "tcp_keepalive", optional=True)
         for name, least in (("max_connections_per_endpoint", 1), ("max_message_size", 1), ("retry_attempts", 0)):
             whole(f"TransportConfig.{name}", getattr(self, name), least)
+        whole("TransportConfig.max_header_list", self.max_header_list, 1_024)
         number("TransportConfig.retry_backoff_multiplier", self.retry_backoff_multiplier, 1)
 
     def channel_settings(self) -> ChannelSettings:
@@ -81,6 +84,7 @@ class TransportConfig:
             idle_timeout=None,  # the pool decides what is idle
             adaptive_window=self.http2_adaptive_window,
             max_receive_message=self.max_message_size,
+            max_header_list=self.max_header_list,
             max_send_message=self.max_message_size,
             connect_timeout=self.connect_timeout,
             retry=RetrySettings(max_attempts=max(self.retry_attempts + 1, MAX_ATTEMPTS)),

@@ -188,13 +188,13 @@ def test_bad_settings(options, text):
         ([], [(b"grpc-status", b"0")], True),
         ([], [(b"grpc-status", b"14")], False),
         ([], [(b"x", b"y")], False),
-        ([(b"grpc-status", b"0")], None, True),
+        ([(b"grpc-status", b"0")], None, False),
         ([(b"grpc-status", b"13")], None, False),
         ([], None, False),
     ],
 )
 def test_what_counts_as_a_failure(headers, trailers, ok):
-    """A call that its server has ended counts by its status, wherever that is, and as a failure without one."""
+    """A call that its server has ended counts by the status in its trailers, and as a failure without one."""
     counted = []
     backend = Backend("key", ResolvedEndpoint(addresses=(TcpAddress("10.0.0.1", 1),)), None, None)
     backend.record = SimpleNamespace(count=lambda *, ok: counted.append(ok))
