@@ -11,6 +11,7 @@ import typer
 
 from orbit_net.cli.failure import Failure
 from orbit_net.disk import LocalFiles
+from orbit_net.disk.files import full_sync
 from orbit_net.node.homes.backup import Backup, read_any_backup
 from orbit_net.node.sources import FILE_VARIABLE
 from orbit_net.printable import printable
@@ -56,7 +57,7 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
         with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
             yield writing
             writing.flush()
-            os.fsync(writing.fileno())
+            full_sync(writing.fileno())
         part.replace(file)
         LocalFiles().sync_directory(file.absolute().parent)
     except ConnectionError:

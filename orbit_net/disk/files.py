@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
+import sys
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -15,11 +17,28 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-__all__ = ["CustomSyncFiles", "FileLock", "Files", "LocalFiles", "OpenFile"]
+__all__ = ["CustomSyncFiles", "FileLock", "Files", "LocalFiles", "OpenFile", "full_sync"]
 
 _log: Final = logging.getLogger("orbit_net.disk")
 
-_DATA_SYNC: Final[Callable[[int], None]] = getattr(os, "fdatasync", os.fsync)
+
+def full_sync(descriptor: int) -> None:
+    """Make a file or a directory durable. On macOS, ``fsync`` alone leaves the data in the drive's cache."""
+    if sys.platform == "darwin":
+        import fcntl  # noqa: PLC0415 - not on every system
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Only where the file system lacks it (SMB, for one). After a failed write, fsync could report success.
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+_DATA_SYNC: Final[Callable[[int], None]] = getattr(os, "fdatasync", full_sync)
 _HAS_PLACES: Final = hasattr(os, "pread") and hasattr(os, "pwrite")
 """Whether the system reads and writes at a place of a file without going there first; Windows does not."""
 _BINARY: Final[int] = getattr(os, "O_BINARY", 0)
@@ -143,7 +162,7 @@ class LocalFiles:
             return  # Windows opens no directories; NTFS has names in its journal before it answers
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            (self._sync or os.fsync)(descriptor)
+            (self._sync or full_sync)(descriptor)
         finally:
             os.close(descriptor)
 

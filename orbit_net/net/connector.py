@@ -34,7 +34,7 @@ async def connect(address: Address, *, tcp_keepalive: float | None = None) -> So
     :func:`~orbit_net.net.prepare_socket`. Cancellation closes what was opened.
     """
     try:
-        need_sockets()
+        need_sockets(address)
         if isinstance(address, UnixAddress):
             return SocketStream(await _open(_socket.AF_UNIX, address.path, tcp_keepalive))
         return SocketStream(await _connect_tcp(address, tcp_keepalive))

@@ -115,7 +115,8 @@ def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
     if tcp_keepalive is not None:
         raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
         seconds = max(1, round(tcp_keepalive))
-        for name, value in (("TCP_KEEPIDLE", seconds), ("TCP_KEEPINTVL", seconds), ("TCP_KEEPCNT", _PROBES)):
+        idle = "TCP_KEEPIDLE" if hasattr(_socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # the name on macOS
+        for name, value in ((idle, seconds), ("TCP_KEEPINTVL", seconds), ("TCP_KEEPCNT", _PROBES)):
             option = getattr(_socket, name, None)  # not every system has all of them
             if option is not None:
                 raw.setsockopt(_socket.IPPROTO_TCP, option, value)
@@ -143,10 +144,15 @@ async def close_stream(stream: ByteStream, seconds: float) -> None:
             _log.exception("closing %s failed", type(stream).__name__)
 
 
-def need_sockets() -> None:
-    """Raise :class:`OSError` in a browser, where sockets can be made and connected, and nothing ever comes of it."""
+def need_sockets(address: Address) -> None:
+    """Raise :class:`OSError` if this platform has no sockets for ``address``.
+
+    In a browser, sockets can be made and connected but never carry data. Python on Windows has no Unix sockets.
+    """
     if sys.platform == "emscripten":
         raise OSError("Python has no sockets in a browser")
+    if isinstance(address, UnixAddress) and not hasattr(_socket, "AF_UNIX"):
+        raise OSError("Python has no Unix sockets on this platform; use host:port")
 
 
 async def lookup(address: TcpAddress) -> list[TcpAddress]:
@@ -181,7 +187,7 @@ async def listen(
     if reuse_port and not hasattr(_socket, "SO_REUSEPORT"):
         raise ConfigurationError(f"cannot listen on {address} with reuse_port: this system cannot share ports")
     try:
-        need_sockets()
+        need_sockets(address)
         if isinstance(address, UnixAddress):
             return [await listen_unix(address.path, backlog=backlog)], [str(address)]
         tcp = await anyio.create_tcp_listener(
