@@ -51,7 +51,7 @@ def chosen_resolver(
     by_proxy = dial is None and isinstance(found, DnsResolver) and resolver is None and proxy_for(target, proxy)
     if isinstance(found, DnsResolver) and (connector is not None or by_proxy):
         # There is one place to connect to, whatever the name stands for; a proxy looks it up itself.
-        return FixedResolver([ResolvedEndpoint(addresses=(found.address,))])
+        return FixedResolver([ResolvedEndpoint(addresses=(found.address,))], authority=found.authority)
     return found
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeInfo, NodeInfoConverter
-from orbit_net.net import TcpAddress, parse_target
+from orbit_net.net import TcpAddress, parse_address
 from orbit_net.proto.orbit.shared import NodeInfoProto
 
 __all__ = ["decode_node", "encode_node"]
@@ -31,7 +31,7 @@ def decode_node(data: bytes) -> NodeInfo:
     if not info.id.key.isprintable() or not info.id.namespace.isprintable():
         raise DecodeError("NodeInfoProto.id: it holds characters that cannot be printed")
     try:
-        address = parse_target(info.target)
+        address = parse_address(info.target)
     except ConfigurationError as error:
         raise DecodeError(f"NodeInfoProto.url: {error}") from None
     # unix:/run/docker.sock is a target too, and nothing of another machine's.

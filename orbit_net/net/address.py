@@ -102,7 +102,19 @@ def refuse_user(target: str) -> None:
 
 
 def parse_target(target: str) -> Address:
-    """Return the address that a client's ``target`` names; raises :class:`ConfigurationError` for anything unclear."""
+    """Return the address that a client's ``target`` names (gRPC *naming*); the default port is 443.
+
+    Raises :class:`ConfigurationError` for an invalid target.
+    """
+    return _parse(target, 443)
+
+
+def parse_address(address: str) -> Address:
+    """Return the address that a server listens on. The port is required; 0 lets the system choose."""
+    return _parse(address, None)
+
+
+def _parse(target: str, default_port: int | None) -> Address:
     scheme, rest = split_scheme(target)
     refuse_user(target)
     if scheme:
@@ -112,25 +124,20 @@ def parse_target(target: str) -> Address:
             case "unix-abstract":
                 return _unix(target, "\0" + rest)
             case "dns" | "passthrough":
-                return _tcp(target, _after_authority(target, rest))
+                return _tcp(target, _after_authority(target, rest), default_port)
             case "ipv4" | "ipv6":
-                return _literal(target, rest, 4 if scheme == "ipv4" else 6)
+                return _literal(target, rest.lstrip("/"), 4 if scheme == "ipv4" else 6, default_port)
             case "http" | "https":
                 return _url(target, 443 if scheme == "https" else 80)
             # ``host:port`` has a colon too. Only what goes on with two slashes was certainly meant as a scheme.
             case _ if rest.startswith("//"):
                 raise ConfigurationError(f"the target {target!r} has an unknown scheme; allowed: {_FORMS}")
-    return _tcp(target, target)
-
-
-def parse_address(address: str) -> Address:
-    """Return the address that a server listens on; port 0 lets the system choose."""
-    return parse_target(address)
+    return _tcp(target, target, default_port)
 
 
 def _after_authority(target: str, rest: str) -> str:
     if not rest.startswith("//"):
-        return rest
+        return rest.removeprefix("/")
     authority, slash, endpoint = rest[2:].partition("/")
     if not slash:
         raise ConfigurationError(f"the target {target!r} lacks a slash: dns:///host:port")
@@ -168,8 +175,8 @@ def _url(target: str, default_port: int) -> TcpAddress:
     return TcpAddress(host, default_port if port is None else port)
 
 
-def _literal(target: str, text: str, version: int) -> TcpAddress:
-    address = _tcp(target, text)
+def _literal(target: str, text: str, version: int, default_port: int | None) -> TcpAddress:
+    address = _tcp(target, text, default_port)
     try:
         valid = ipaddress.ip_address(address.host).version == version
     except ValueError:
@@ -179,7 +186,13 @@ def _literal(target: str, text: str, version: int) -> TcpAddress:
     return address
 
 
-def _tcp(target: str, text: str) -> TcpAddress:
+def _tcp(target: str, text: str, default_port: int | None) -> TcpAddress:
+    if default_port is not None:
+        if _is_ipv6(text):
+            text = f"[{text}]"
+        # A number alone is a port whose host was left out; the system would read it as an IPv4 address.
+        if text.endswith("]") or not (":" in text or text.isdigit()):
+            text = f"{text}:{default_port}"
     if text.startswith("["):
         host, bracket, port = text[1:].partition("]")
         valid = bool(bracket) and port.startswith(":") and _is_ipv6(host)

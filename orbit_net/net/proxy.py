@@ -30,7 +30,7 @@ _EXCEPTIONS: Final = ("no_grpc_proxy", "no_proxy", "NO_PROXY")
 """In the order in which they are looked at: the first that is set and not empty counts."""
 _DEFAULT_PORT: Final = 80
 _FORM: Final = "http://[user:password@]host[:port]"
-_NAMED: Final = r"(?i)(?:dns|passthrough|https?):|(?:\[[^\]]+\]|[^:/]+):\d+\Z"
+_NAMED: Final = r"(?i)(?:dns|passthrough|https?):|(?:\[[^\]]+\]|[^:/]+)(?::\d+)?\Z"
 """Targets that name one host, which a proxy can look up."""
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from orbit_net.checks import shown
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import parse_target
+from orbit_net.net import parse_address
 from orbit_net.net.address import TcpAddress
 
 __all__ = [
@@ -176,7 +176,7 @@ class HostPort:
     def read(self, value: Any) -> str:
         """Return the address."""
         try:
-            address = parse_target(value)
+            address = parse_address(value)
         except ConfigurationError:
             raise WrongValue(value, self.allowed) from None
         if not self.listening and not (isinstance(address, TcpAddress) and address.port):

@@ -16,7 +16,7 @@ from orbit_net.client import TransportConfig
 from orbit_net.client.channel_factory import ChannelFactory
 from orbit_net.errors import ConfigurationError, NodeNotFound, OrbitError
 from orbit_net.log_gate import OUTAGE, LogGate
-from orbit_net.net import parse_target
+from orbit_net.net import parse_address
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft.call_channels import CallChannels
 from orbit_net.raft.done import Done
@@ -197,7 +197,7 @@ class GrpcRaftTransport(Openable):
 
     def check_address(self, address: str) -> None:
         """Raise :class:`ConfigurationError` for a malformed address, or for plain text where there is ``tls``."""
-        parse_target(address)
+        parse_address(address)
         self._channels.credentials(address)
 
     def reaches(self, node_id: NodeId) -> bool:

@@ -5,8 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net.client import Channel
+from orbit_net.client.resolve.targets import resolver_for
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TcpAddress, TlsConfig, UnixAddress, parse_address, parse_target, tls_for
+from orbit_net.net.proxy import ENVIRONMENT, choose_proxy
 from orbit_net.net.redaction import without_credentials
 from orbit_net.printable import printable
 
@@ -16,6 +18,8 @@ from orbit_net.printable import printable
     [
         ("localhost:50051", TcpAddress("localhost", 50051)),
         ("dns:///node1:1", TcpAddress("node1", 1)),
+        ("dns:/node1:1", TcpAddress("node1", 1)),
+        ("ipv4:///127.0.0.1:80", TcpAddress("127.0.0.1", 80)),
         ("dns:node1:1", TcpAddress("node1", 1)),
         ("passthrough:///node1:1", TcpAddress("node1", 1)),
         ("ipv4:127.0.0.1:80", TcpAddress("127.0.0.1", 80)),
@@ -45,15 +49,14 @@ def test_every_form_is_understood(target, address):
     "target",
     [
         "",
-        "localhost",
+        "50051",
         "localhost:",
         ":50051",
         "localhost:port",
         "localhost:65536",
         "localhost:-1",
         "localhost:٣",
-        "::1:50051",
-        "[::1]",
+        "::1:65536",
         "[::1]50051",
         "[::1",
         "[not-ip]:80",
@@ -63,7 +66,7 @@ def test_every_form_is_understood(target, address):
         "host/path:80",
         "dns://8.8.8.8/host:80",
         "dns://host:80",
-        "dns:///host",
+        "dns:///",
         "ipv4:localhost:80",
         "ipv4:[::1]:80",
         "ipv6:127.0.0.1:80",
@@ -177,3 +180,38 @@ def test_the_scheme_decides_about_tls(scheme):
     if tls is None:
         with pytest.raises(ConfigurationError, match="asks for plain text"):
             Channel(f"{scheme}://node1:80", tls=TlsConfig())
+
+
+@pytest.mark.parametrize(
+    ("target", "host"),
+    [
+        ("api.test", "api.test"),
+        ("dns:api.test", "api.test"),
+        ("dns:///api.test.", "api.test."),
+        ("10.0.0.1", "10.0.0.1"),
+        ("ipv4:10.0.0.1", "10.0.0.1"),
+        ("[::1]", "::1"),
+        ("fe80::1", "fe80::1"),
+        ("ipv6:::1", "::1"),
+        ("ipv6:[::1]", "::1"),
+    ],
+)
+def test_default_port_is_443_for_clients_only(target, host):
+    """A listening address has to name its port."""
+    assert parse_target(target) == TcpAddress(host, 443)
+    with pytest.raises(ConfigurationError):
+        parse_address(target)
+
+
+def test_target_without_port_keeps_its_authority_and_its_proxy():
+    """The default port is added for connecting, and not to :authority."""
+    assert Channel("api.test", proxy=None).context.methods.authority == b"api.test"
+    assert Channel("api.test", proxy="127.0.0.1:1").context.methods.authority == b"api.test"
+    assert Channel("api.test:443", proxy=None).context.methods.authority == b"api.test:443"
+    assert choose_proxy(ENVIRONMENT, "api.test", {"https_proxy": "127.0.0.1:1"})[1] == TcpAddress("api.test", 443)
+
+
+def test_address_list_with_slashes_and_default_port():
+    """Each address of the list has its own port."""
+    endpoints = resolver_for("ipv4:///10.0.0.1,10.0.0.2:80").endpoints
+    assert [one.name for one in endpoints] == ["10.0.0.1:443", "10.0.0.2:80"]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.cli.cluster.sighting import GONE, Sighting
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import TcpAddress, parse_target
+from orbit_net.net import TcpAddress, parse_address
 from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ def _is_replaced(other: Sighting, heard: Sighting) -> bool:
 def _target(address: str) -> str | None:
     """Return where a node is that another one names. It may name what it likes, and nothing but a host is asked."""
     try:
-        found = parse_target(address)
+        found = parse_address(address)
     except ConfigurationError:
         return None
     return str(found) if isinstance(found, TcpAddress) else None

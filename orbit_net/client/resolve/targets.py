@@ -52,12 +52,15 @@ def resolver_for(target: str) -> Resolver:
         return factory(target)
     refuse_user(target)
     if scheme in ("ipv4", "ipv6"):
-        return FixedResolver([_endpoint(target, f"{scheme}:{part}") for part in _parts(target, rest)])
+        return FixedResolver([_endpoint(target, f"{scheme}:{part}") for part in _parts(target, rest.lstrip("/"))])
     if scheme == "static":
         return FixedResolver([_static(target, part) for part in _parts(target, rest.removeprefix("///"))])
     address = parse_target(target)
     if isinstance(address, TcpAddress) and not address.literal:
-        return DnsResolver(address)
+        resolver = DnsResolver(address)
+        if scheme not in ("http", "https") and not re.search(r":\d+$", target):
+            resolver.authority = address.host  # as written: virtual hosts often do not match a name with a port
+        return resolver
     return FixedResolver([ResolvedEndpoint(addresses=(address,))])
 
 

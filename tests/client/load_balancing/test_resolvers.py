@@ -124,7 +124,7 @@ def test_targets_that_are_names(target):
         ("static:a:1;weight=0", "has the option 'weight=0'; allowed: weight=NUMBER above 0"),
         ("static:a:1;wait=3", "has the option 'wait=3'"),
         ("static:a:1;weight=nan", "has the option 'weight=nan'"),
-        ("static:a", "the target 'static:a': the target 'a' is not one of"),
+        ("static:80", "the target 'static:80': the target '80' is not one of"),
         ("nobody://a:1", "unknown scheme"),
     ],
 )
