@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from orbit_net.client.subchannel import Subchannel
     from orbit_net.client.unary_call import UnaryCall
     from orbit_net.context import detached
-    from orbit_net.net import Certificate, TlsConfig
+    from orbit_net.net import Certificate, TlsConfig, TlsMaterial
     from orbit_net.wire import KeepaliveSettings
     from orbit_net.wire.metadata import Metadata, MetadataLike
 else:
@@ -103,7 +103,7 @@ else:
             "orbit_net.client.subchannel": ["Subchannel"],
             "orbit_net.client.unary_call": ["UnaryCall"],
             "orbit_net.context": ["detached"],
-            "orbit_net.net": ["Certificate", "TlsConfig"],
+            "orbit_net.net": ["Certificate", "TlsConfig", "TlsMaterial"],
             "orbit_net.wire": ["KeepaliveSettings"],
             "orbit_net.wire.metadata": ["Metadata", "MetadataLike"],
         },
@@ -155,6 +155,7 @@ __all__ = [
     "SubchannelPool",
     "SuccessRate",
     "TlsConfig",
+    "TlsMaterial",
     "TransportConfig",
     "UnaryCall",
     "WeightedRoundRobin",

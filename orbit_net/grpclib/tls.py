@@ -19,6 +19,7 @@ class GivenContext(Credentials):
     """
 
     needs_alpn: ClassVar[bool] = False
+    _owns_context: ClassVar[bool] = False
 
     def __init__(self, context: ssl.SSLContext, *, server: bool, server_name: str | None = None) -> None:
         self._given = context

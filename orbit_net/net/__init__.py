@@ -23,7 +23,7 @@ from orbit_net.net.socket import Peer, adopt, listen, lookup, peer_of, prepare, 
 from orbit_net.net.socketstream import SocketStream
 from orbit_net.net.stream import Failure, Stream
 from orbit_net.net.timers import Timer, Timers
-from orbit_net.net.tls import TlsConfig, tls_for
+from orbit_net.net.tls import TlsConfig, TlsMaterial, tls_for
 from orbit_net.net.tunnel import proxy_for, tunnel_for
 from orbit_net.net.unixlistener import UnixListener
 from orbit_net.net.upkeep import UpkeepSettings
@@ -53,6 +53,7 @@ __all__ = [
     "Timer",
     "Timers",
     "TlsConfig",
+    "TlsMaterial",
     "TlsStream",
     "UnixAddress",
     "UnixListener",

@@ -1,18 +1,27 @@
-"""From files to an :class:`ssl.SSLContext`, with errors that name the file."""
+"""Build an :class:`ssl.SSLContext` from a config. Errors name the file, and never quote PEM content."""
 
 from __future__ import annotations
 
+import logging
 import os
 import ssl
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from orbit_net.errors import ConfigurationError
+from orbit_net.net.memory_file import memory_file
+from orbit_net.net.tls import file_of
 
 if TYPE_CHECKING:
-    from orbit_net.net.tls import File, TlsConfig
+    from contextlib import AbstractContextManager
+
+    from orbit_net.net.tls import File, Pem, TlsConfig
 
 __all__ = ["build_context", "signature"]
 
+_log: Final = logging.getLogger("orbit_net.net")
+
+_ROOTS: Final = "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """For TLS 1.2: what RFC 9113 appendix A does not prohibit. TLS 1.3 has its own list, all of which is allowed."""
 _MINIMUM: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -46,6 +55,8 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
     # RFC 9525: a name of a server stands among the alternative names. What the subject is called, an authority may not
     # even have checked.
     context.hostname_checks_common_name = False
+    # Any trusted certificate ends a chain, not only a self-signed one (RFC 5280 §6.1.1), as in grpcio and Go.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if config.certificate is not None:
         _load_pair(context, config)
     elif server:
@@ -59,43 +70,62 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
             raise ConfigurationError(
                 f"client_verification is {config.client_verification!r}: it needs the ca whose clients are trusted"
             )
-    _load_ca(context, config.ca)
+    if config.ca is None:
+        _load_default_roots(context)
+    else:
+        _trust(context, _read(config.ca, "ca"), _name(config.ca))
     return context
 
 
 def _load_pair(context: ssl.SSLContext, config: TlsConfig) -> None:
     assert config.certificate is not None
-    certificate, key = config.certificate, config.private_key or config.certificate
-    if b"-----BEGIN CERTIFICATE-----" not in _read(certificate, "certificate"):
-        raise ConfigurationError(f"the certificate {os.fspath(certificate)!r} holds no PEM certificate")
-    if b"PRIVATE KEY-----" not in _read(key, "private key"):
-        raise ConfigurationError(f"the private key {os.fspath(key)!r} holds no PEM key")
+    certificate = config.certificate
+    key = certificate if config.private_key in (None, "") else config.private_key
+    assert key is not None
+    chain, secret = _read(certificate, "certificate"), _read(key, "private key")
+    if b"-----BEGIN CERTIFICATE-----" not in chain:
+        raise ConfigurationError(f"the certificate {_name(certificate)} holds no PEM certificate")
+    if b"PRIVATE KEY-----" not in secret:
+        raise ConfigurationError(f"the private key {_name(key)} holds no PEM key")
 
     def no_password() -> NoReturn:  # without this, OpenSSL asks on the terminal
-        raise ConfigurationError(f"the private key {os.fspath(key)!r} is encrypted, and no password is given")
+        raise ConfigurationError(f"the private key {_name(key)} is encrypted, and no password is given")
 
     try:
-        context.load_cert_chain(certificate, key, no_password if config.password is None else config.password)
+        with _path(certificate, chain) as chain_path, _path(key, secret) as key_path:
+            context.load_cert_chain(chain_path, key_path, no_password if config.password is None else config.password)
     except ssl.SSLError as error:
         raise ConfigurationError(_describe_pair(error, certificate, key, config.password)) from error
     except (OSError, ValueError) as error:
-        raise ConfigurationError(f"the certificate {os.fspath(certificate)!r} is unusable: {error}") from error
+        raise ConfigurationError(f"the certificate {_name(certificate)} is unusable: {error}") from error
 
 
-def _describe_pair(error: ssl.SSLError, certificate: File, key: File, password: str | None) -> str:
+def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: str | None) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
-        return f"the private key {os.fspath(key)!r} does not belong to the certificate {os.fspath(certificate)!r}"
-    files = f"the certificate {os.fspath(certificate)!r} or its key {os.fspath(key)!r} is broken"
+        return f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}"
+    files = f"the certificate {_name(certificate)} or its key {_name(key)} is broken"
     reason = f": {error.reason.replace('_', ' ').lower()}" if error.reason else ""
     return f"{files}{', or the password does not open the key' if password is not None else ''}{reason}"
 
 
-def _load_ca(context: ssl.SSLContext, ca: File | bytes | None) -> None:
-    if ca is None:
-        context.load_default_certs(ssl.Purpose.SERVER_AUTH)
-        return
-    where = "given as bytes" if isinstance(ca, bytes) else repr(os.fspath(ca))
-    content = ca if isinstance(ca, bytes) else _read(ca, "ca")
+def _load_default_roots(context: ssl.SSLContext) -> None:
+    if roots := os.environ.get(_ROOTS):
+        try:
+            content = _read(roots, "file")
+        except ConfigurationError as error:  # grpcio falls back too
+            _log.warning("ignoring %s and trusting the system's roots: %s", _ROOTS, error)
+        else:
+            _trust(context, content, f"{_name(roots)} of {_ROOTS}")
+            # It replaces the system's roots, but not those that OpenSSL's own variables name.
+            for file, folder in ((os.environ.get("SSL_CERT_FILE"), None), (None, os.environ.get("SSL_CERT_DIR"))):
+                if file or folder:
+                    with suppress(OSError):  # OpenSSL ignores unusable ones too
+                        context.load_verify_locations(file, folder)
+            return
+    context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+
+
+def _trust(context: ssl.SSLContext, content: bytes, where: str) -> None:
     if b"-----BEGIN CERTIFICATE-----" not in content:
         raise ConfigurationError(f"the ca {where} holds no PEM certificate")
     try:
@@ -105,9 +135,23 @@ def _load_ca(context: ssl.SSLContext, ca: File | bytes | None) -> None:
         raise ConfigurationError(f"the ca {where} is broken: {error}") from error
 
 
-def _read(file: File, what: str) -> bytes:
+def _name(source: Pem) -> str:
+    file = file_of(source)
+    return f"given as {'bytes' if isinstance(source, bytes) else 'text'}" if file is None else repr(os.fspath(file))
+
+
+def _path(source: Pem, content: bytes) -> AbstractContextManager[File]:
+    file = file_of(source)
+    return memory_file(content) if file is None else nullcontext(file)
+
+
+def _read(source: Pem, what: str) -> bytes:
+    if isinstance(source, bytes):
+        return source
+    if file_of(source) is None:
+        return os.fspath(source).encode(errors="replace")
     try:
-        with open(file, "rb") as opened:
+        with open(source, "rb") as opened:
             return opened.read()
     except OSError as error:
-        raise ConfigurationError(f"the {what} {os.fspath(file)!r} cannot be read: {error.strerror or error}") from error
+        raise ConfigurationError(f"the {what} {_name(source)} cannot be read: {error.strerror or error}") from error

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from orbit_net.late_names import late_names
 
 if TYPE_CHECKING:
-    from orbit_net.net import Certificate, TlsConfig
+    from orbit_net.net import Certificate, TlsConfig, TlsMaterial
     from orbit_net.server.admission import ConnectionLimits
     from orbit_net.server.call import ServerStream, current_call
     from orbit_net.server.server import Server
@@ -21,7 +21,7 @@ else:
     __getattr__, __dir__ = late_names(
         __name__,
         {
-            "orbit_net.net": ["Certificate", "TlsConfig"],
+            "orbit_net.net": ["Certificate", "TlsConfig", "TlsMaterial"],
             "orbit_net.server.admission": ["ConnectionLimits"],
             "orbit_net.server.call": ["ServerStream", "current_call"],
             "orbit_net.server.server": ["Server"],
@@ -45,6 +45,7 @@ __all__ = [
     "ServerStream",
     "Service",
     "TlsConfig",
+    "TlsMaterial",
     "current_call",
     "serve_workers",
     "stop_on_signals",

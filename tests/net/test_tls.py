@@ -26,8 +26,10 @@ from support.settle import until
         ({"server_name": ".example.org"}, "host name"),
         ({"server_name": "a b"}, "host name"),
         ({"server_name": "bücher.example"}, "ASCII"),
-        ({"poll_interval": 0}, "above 0 seconds"),
-        ({"poll_interval": -1}, "above 0 seconds"),
+        ({"server_name": ":443"}, "host name"),
+        ({"poll_interval": -1}, "poll_interval is -1"),
+        ({"certificate": 5}, "certificate is of type int"),
+        ({"provider": b"pem"}, "provider is of type bytes"),
     ],
 )
 def test_values_that_cannot_be_meant(values, words):

@@ -70,13 +70,13 @@ class Key:
         return pem("ENCRYPTED PRIVATE KEY", _sequence(_sequence(_oid("PBES2"), scheme), _octets(encrypted)))
 
 
-def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=None):
-    """Return a certificate as DER (RFC 5280): of an authority if it is self-signed, else for servers and clients."""
+def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=None, authority=False):
+    """Return a certificate as DER (RFC 5280): of a CA if self-signed or ``authority``, else for servers and clients."""
     extensions = [
         _extension("subjectKeyIdentifier", _octets(key.identifier)),
         _extension("authorityKeyIdentifier", _sequence(_der(0x80, issuer_key.identifier))),
     ]
-    if key is issuer_key:
+    if authority or key is issuer_key:
         extensions.append(_extension("basicConstraints", _sequence(_TRUE), critical=True))
         extensions.append(_extension("keyUsage", _bits(b"\x06", unused=1), critical=True))  # keyCertSign, cRLSign
     else:
