@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from grpclib.metadata import Deadline
 
 from orbit_net.errors import ConfigurationError
-from orbit_net.printable import printable
+from orbit_net.printable import printable, without_keys
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -118,15 +118,16 @@ def shown(value: object, longest: int = 500) -> str:
     resolver whose error makes its text of an attribute that it has not got would end the whole channel.
     """
     try:
-        text = repr(value)
+        text = without_keys(repr(value))
     except Exception:  # noqa: BLE001 - an int of 5,000 digits is enough for that
         return f"<{type(value).__name__} that cannot be printed>"
     return printable(text if len(text) <= longest else f"{text[:longest]}…")
 
 
-def bad(name: str, value: Any, allowed: str) -> ConfigurationError:
-    """Return the error of a value that is not allowed."""
-    return ConfigurationError(f"{name} is {shown(value, _LONGEST)}; it must be {allowed}")
+def bad(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
+    """Return the error of a value that is not allowed; of a ``secret`` one it names only the type."""
+    text = f"of type {type(value).__name__}" if secret else shown(value, _LONGEST)
+    return ConfigurationError(f"{name} is {text}; it must be {allowed}")
 
 
 def _as_float(value: Any) -> float:
@@ -214,7 +215,9 @@ def number(name: str, value: Any, least: float, most: float = math.inf, *, above
 def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) -> None:
     """Check that a value is a ``kind``, or None."""
     if not (isinstance(value, kind) or (optional and value is None)):
-        raise bad(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}")
+        # What is passed in place of a class that holds secrets is usually the secret itself.
+        secret = getattr(kind, "_holds_secrets", False) and not isinstance(value, (int, type))
+        raise bad(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
 
 
 def capable(name: str, value: Any, methods: Iterable[str]) -> None:

@@ -12,7 +12,7 @@ import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.printable import printable
+from orbit_net.printable import printable, without_keys
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -23,7 +23,8 @@ HIDDEN: Final = "***"
 """What stands in the place of a secret."""
 _SECRET: Final = re.compile(
     r"(?P<scheme>\b[a-z][a-z0-9+.-]*://)[^\s/?#]*@"  # the user and the password of a URL
-    r"|(?P<kind>\b(?:bearer|basic) +)[\w.~+/=-]{6,}",  # RFC 9110 §11.4
+    r"|(?P<kind>\b(?:bearer|basic) +)[^\s'\"]{5,}[\w.~+/=-]"  # RFC 9110 §11.4, and tokens with ``:`` or ``|``
+    r"|-----BEGIN [A-Z ]*PRIVATE KEY-----",
     re.IGNORECASE,
 )
 
@@ -107,16 +108,16 @@ def _has_locked_handler(logger: logging.Logger | None, level: int) -> bool:
 
 
 def without_secrets(text: str) -> str:
-    """Return ``text`` with ``***`` for credentials in URLs and what follows "Bearer" or "Basic"; most is as it was."""
+    """Return ``text`` with ``***`` for credentials in URLs, PEM keys and what follows "Bearer" or "Basic"."""
     if _SECRET.search(text) is None:
         return text
-    hidden = _SECRET.sub(_hide, text)
+    hidden = _SECRET.sub(_hide, without_keys(text))
     return text if hidden == text else hidden  # a target that was hidden before is logged as it is
 
 
 def _hide(found: re.Match[str]) -> str:
     scheme = found["scheme"]
-    return f"{found['kind']}{HIDDEN}" if scheme is None else f"{scheme}{HIDDEN}@"
+    return f"{found['kind'] or ''}{HIDDEN}" if scheme is None else f"{scheme}{HIDDEN}@"
 
 
 def _clean(text: str) -> str:

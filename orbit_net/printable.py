@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["printable"]
+__all__ = ["printable", "without_keys"]
 
 _ACTING: Final = (
     "["
@@ -34,3 +34,8 @@ def printable(text: str, keep: str = "") -> str:
 
 def _escape(character: str) -> str:
     return character.encode("unicode_escape").decode("ascii")
+
+
+def without_keys(text: str) -> str:
+    """Return ``text`` with ``***`` for each PEM private key, also for one whose end is cut off."""
+    return re.sub(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", "***", text)

@@ -51,7 +51,7 @@ class BearerAuthentication:
 
     def __init__(self, verify: Callable[[str], Awaitable[Any]], *, exempt: Collection[str] = ()) -> None:
         if not callable(verify):
-            raise bad("verify", verify, "an async function that is given the token")
+            raise bad("verify", verify, "an async function that is given the token", secret=True)
         self._verify = verify
         self._exempt = frozenset(exempt)
 
@@ -91,6 +91,7 @@ def _take_token(metadata: Metadata) -> str | None:
     if len(values) != 1:
         return None
     scheme, _, token = str(values[0]).partition(" ")
+    token = token.lstrip(" ")
     # The name of a scheme has no case (RFC 9110 §11.1); the token has.
     return token if scheme.lower() == "bearer" and is_token(token) else None
 

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["BearerToken", "is_token"]
 
-is_token = re.compile(r"[A-Za-z0-9\-._~+/]+=*").fullmatch
-"""Whether a text is a token by the grammar of RFC 6750."""
+is_token = re.compile(r"[!-~]+").fullmatch
+"""Whether a text can be a token: visible ASCII. Real issuers go beyond RFC 6750, with ``:``, ``|`` or ``!``."""
 
 _MISPLACED: Final = frozenset(
     {
@@ -46,7 +46,7 @@ class BearerToken:
 
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):
-            raise ConfigurationError("the bearer token has a character that RFC 6750 does not allow, or is empty")
+            raise ConfigurationError("the bearer token is empty, or has whitespace or a character outside ASCII")
         if not isinstance(token, str) and not callable(token):
             raise ConfigurationError(f"a bearer token is a str or an async function, not {type(token).__name__}")
         self._token = token
@@ -80,5 +80,7 @@ async def _ask(provider: Callable[[], Awaitable[str]]) -> str:
     except Exception as error:
         raise RpcError(Status.UNAUTHENTICATED, f"the token provider failed: {type(error).__name__}") from error
     if not isinstance(token, str) or not is_token(token):
-        raise RpcError(Status.UNAUTHENTICATED, "the token provider gave something that is no token of RFC 6750")
+        raise RpcError(
+            Status.UNAUTHENTICATED, "the token provider gave something that is no token: a str of visible ASCII"
+        )
     return token

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 from hashlib import sha256
-from typing import Final, Literal
+from typing import ClassVar, Final, Literal
 
 from orbit_net.errors import ConfigurationError
 
@@ -25,6 +25,8 @@ class ClusterSecret:
     The secret itself is never sent (HMAC, RFC 2104, over nonces of both sides), but without TLS whoever can change what
     is on the line can take over a connection that has proved itself.
     """
+
+    _holds_secrets: ClassVar[bool] = True
 
     def __init__(self, *secrets: str | bytes) -> None:
         self._secrets: tuple[bytes, ...] = ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias, TypeVar
 
 from orbit_net.checks import bad, instance
 from orbit_net.errors import ConfigurationError
@@ -49,6 +49,8 @@ class ClusterSecurity:
     the reason why not. It must not block; :func:`~orbit_net.server.current_call` tells who asks. What it raises is
     logged, and is a reason why not.
     """
+
+    _holds_secrets: ClassVar[bool] = True
 
     tls: TlsConfig | None = None
     secret: ClusterSecret | None = None

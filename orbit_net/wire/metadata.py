@@ -45,9 +45,9 @@ _RESERVED: Final = frozenset({"te", "content-type", "content-length", "user-agen
 """What the protocol says itself; a content-length that does not match makes a message malformed too (§8.1.1)."""
 _OURS_TO_SAY: Final = frozenset({"grpc-retry-pushback-ms"})
 """Reserved names that applications set: a server says when it may be tried again (gRFC A6, "Pushback")."""
-_SECRET: Final = frozenset({"authorization", "cookie", "proxy-authorization", "set-cookie", "x-api-key"})
+_SECRET = re.compile(r"auth|cookie|credential|jwt|key|pass|secret|session|signature|token").search
 """Keys whose values are shown in no text of ours."""
-_NOT_METADATA: Final = frozenset(name.encode() for name in (_RESERVED | _FORBIDDEN) - {"host"})
+_NOT_METADATA: Final = frozenset(name.encode() for name in _RESERVED | _FORBIDDEN)
 _UNSAFE = re.compile(rb"\A |[^ -$&-~]| \Z")
 """Blanks at the ends too: with them a field is malformed (RFC 9113 §8.2.1), and what is on the way may cut them off."""
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
@@ -77,7 +77,7 @@ def _encode_pair(key: Any, value: Any) -> tuple[bytes, bytes]:
     if not isinstance(value, str):
         raise MetadataError(f"metadata {key!r}: the value must be a str, not {type(value).__name__}")
     if not (value.isascii() and value.isprintable()):
-        shown = "the value" if key in _SECRET else f"the value {value!r}"
+        shown = "the value" if _SECRET(key) else f"the value {value!r}"
         raise MetadataError(f"metadata {key!r}: {shown} has a character outside printable ASCII")
     # A value that begins or ends with a blank makes the whole request malformed (RFC 9113 §8.2.1).
     return name, value.strip(" ").encode()
@@ -101,22 +101,29 @@ def _refuse_key(key: Any) -> NoReturn:
 def decode_metadata(fields: Iterable[tuple[bytes, bytes]]) -> Metadata:
     """Return the metadata among header ``fields``; raises :class:`ValueError` for broken base64.
 
-    A text value outside ASCII is not metadata that gRPC allows; the pair is dropped and the call goes on.
+    A key or a text value that HTTP allows and gRPC does not is dropped, and the call goes on. So the result can always
+    be passed to :func:`encode_metadata`.
     """
     pairs: list[tuple[str, MetadataValue]] = []
     for name, value in fields:
-        # What the protocol says itself is no metadata: a handler that passes its
-        # metadata on must not pass on our headers.
-        if name in _NOT_METADATA or name[:5] == b"grpc-" or not name.isascii():
+        key = _decode_key(name)
+        if key is None:
             continue
         if name[-4:] == b"-bin":
             # Fields of one name may be joined by commas on the way (RFC 9110 §5.3), and base64 has none (gRPC over
             # HTTP/2, "Custom metadata"). Text may have commas of its own, and is left whole.
-            key = name.decode()
             pairs += [(key, decode_binary(part)) for part in value.split(b",")]
-        elif value.isascii():
-            pairs.append((name.decode(), value.decode().strip(" ")))
+        elif value.isascii() and (text := value.decode()).isprintable():
+            pairs.append((key, text.strip(" ")))
     return MultiDict(pairs)
+
+
+def _decode_key(name: bytes) -> str | None:
+    """Return the metadata key of a header field; None for the protocol's own fields and for invalid keys."""
+    if name in _NOT_METADATA or name[:5] == b"grpc-":
+        return None
+    key = name.decode("latin-1")
+    return key if _KEY(key) else None
 
 
 def check_binary(fields: Iterable[tuple[bytes, bytes]]) -> None:

@@ -150,7 +150,7 @@ async def test_over_tls(site):
         "Bearer wrong",
         f"Basic {TOKEN}",
         TOKEN,
-        f"Bearer  {TOKEN}",
+        f"Bearer x {TOKEN}",
         f"Bearer {TOKEN} x",
         "Bearer a,b",
     ],
@@ -267,10 +267,27 @@ async def test_the_token_enters_no_table():
         assert b"\x10\x0dauthorization" + bytes((len(TOKEN) + 7,)) + f"Bearer {TOKEN}".encode() in block
 
 
-@pytest.mark.parametrize("token", ["", "a b", "tök", "a\n", "=", "Bearer x", "a=b"])
+@pytest.mark.parametrize("token", ["perm:YWJj.MQ==.eHl6", "12|abcdef", "00Dxx!AQ4AQ"])
+async def test_tokens_beyond_rfc_6750_are_sent_and_verified(token):
+    """Real issuers use these characters."""
+    seen = []
+
+    async def record(given):
+        seen.append(given)
+        return "ada"
+
+    async with (
+        Server([Echo()], codec=RawCodec(), interceptors=[BearerAuthentication(record)]) as server,
+        Channel((await server.listen("127.0.0.1:0"))[0], codec=RawCodec(), **sending(token)) as channel,
+    ):
+        assert await EchoStub(channel).unary(b"x") == b"x"
+    assert seen == [token]
+
+
+@pytest.mark.parametrize("token", ["", "a b", "tök", "a\n", "Bearer x"])
 def test_bad_tokens(token):
     """They are refused when the interceptor is made, and not shown."""
-    with pytest.raises(ConfigurationError, match="RFC 6750") as caught:
+    with pytest.raises(ConfigurationError, match="is empty, or has whitespace") as caught:
         BearerToken(token)
     assert not token or repr(token) not in str(caught.value)
     with pytest.raises(ConfigurationError, match="not int"):

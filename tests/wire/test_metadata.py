@@ -72,10 +72,16 @@ def test_what_can_be_given_is_well_formed(key, value):
 @fuzz(200)
 def test_what_was_received_can_be_given_on(pairs):
     """The protocol's own fields are not metadata, so a proxy may pass on all that it was given."""
-    fields = [(key.encode(), value.encode()) for key, value in pairs if not key.endswith("-bin") and key != "host"]
+    fields = [(key.encode(), value.encode()) for key, value in pairs if not key.endswith("-bin")]
     received = decode_metadata(fields)
     assert decode_metadata(encode_metadata(received)) == received
     assert not {*RESERVED, *FORBIDDEN} & received.keys()
+
+
+@pytest.mark.parametrize("field", [(b"x-note", b"a\tb"), (b"x-note", b"\x7f"), (b"x+note", b"a"), (b"host", b"a")])
+def test_received_field_that_cannot_be_sent_is_dropped(field):
+    """HTTP allows more than gRPC does, and a handler must be able to echo its metadata."""
+    assert encode_metadata(decode_metadata([field, (b"kept", b"a b")])) == [(b"kept", b"a b")]
 
 
 def test_metadata_may_be_a_mapping_pairs_or_a_multidict():
@@ -148,7 +154,7 @@ def test_what_is_not_metadata_is_left_out():
         (b"host", b"h"),
         (b"content-length", b"0"),
     ]
-    assert list(decode_metadata(fields).items()) == [("x", "kept"), ("host", "h")]
+    assert list(decode_metadata(fields).items()) == [("x", "kept")]
 
 
 @pytest.mark.parametrize(
