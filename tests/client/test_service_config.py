@@ -86,7 +86,6 @@ def test_a_hedging_policy():
         ({"maxAttempts": 1}, "max_attempts is 1; it must be an integer of at least 2"),
         ({"hedgingDelay": "-1s"}, "hedgingDelay is '-1s'; it must be a duration"),
         ({"hedgingDelay": 1}, "hedgingDelay is 1; it must be a duration"),
-        ({"nonFatalStatusCodes": ["OK"]}, "statuses other than OK"),
         ({"nonFatalStatusCodes": "UNAVAILABLE"}, "nonFatalStatusCodes is 'UNAVAILABLE'; it must be a list"),
     ],
 )
@@ -165,7 +164,6 @@ def test_a_wrong_config(config, text):
         ({"backoffMultiplier": 0}, "backoff_multiplier is 0"),
         ({"backoffMultiplier": []}, r"backoffMultiplier is \[\]"),
         ({"retryableStatusCodes": []}, "retryable_status_codes is .*statuses other than OK"),
-        ({"retryableStatusCodes": ["OK"]}, "statuses other than OK"),
         ({"retryableStatusCodes": ["NO_SUCH"]}, r"retryableStatusCodes\[0\] is 'NO_SUCH'; .*'UNAVAILABLE' or 14"),
         ({"retryableStatusCodes": "UNAVAILABLE"}, "retryableStatusCodes is 'UNAVAILABLE'; it must be a list"),
         ({"retryableStatusCodes": [99]}, r"retryableStatusCodes\[0\] is 99"),
@@ -198,3 +196,17 @@ def test_a_wrong_method_config(fields):
     [name] = fields
     with pytest.raises(ConfigurationError, match=rf"MethodConfig\.{name} is "):
         MethodConfig(**fields)
+
+
+def test_edge_values_of_grfc_a6_are_accepted():
+    """OK among the status codes, a tiny token ratio, and the largest duration."""
+    retry = {"maxAttempts": 2, "initialBackoff": "1s", "maxBackoff": "315576000000s", "backoffMultiplier": 1}
+    methods = [
+        {"name": [{"service": "a"}], "retryPolicy": {**retry, "retryableStatusCodes": ["OK", 14]}},
+        {"name": [{"service": "b"}], "retryPolicy": {**retry, "retryableStatusCodes": [0]}, "timeout": "315576000000s"},
+        {"name": [{"service": "c"}], "hedgingPolicy": {"maxAttempts": 2, "nonFatalStatusCodes": ["OK"]}},
+    ]
+    config = ServiceConfig.from_json({"methodConfig": methods, "retryThrottling": {"maxTokens": 1, "tokenRatio": 1e-4}})
+    assert config.method("/a/M").retry.retryable_status_codes == {Status.UNAVAILABLE}
+    assert config.method("/b/M").retry is None
+    assert config.method("/c/M").hedging.non_fatal_status_codes == frozenset()

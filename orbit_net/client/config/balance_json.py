@@ -5,10 +5,12 @@ Source: ``grpc.service_config.LoadBalancingConfig`` and the gRFCs A42, A48, A50,
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.client.config.json_node import Node, boolean, duration, integer, number, text
 from orbit_net.client.load_balancing.config import (
+    MAX_RING_SIZE,
     FailurePercentage,
     LeastRequest,
     OutlierDetection,
@@ -25,6 +27,11 @@ if TYPE_CHECKING:
     from orbit_net.client.load_balancing.config import Balancing
 
 __all__ = ["read_balancing"]
+
+_RING_CAP: Final = 4_096
+"""Larger ring sizes in a service config count as this one (gRFC A42)."""
+_MIN_PERIOD: Final = 0.1
+"""Shorter periods of timers count as this one (gRFC A58), in seconds."""
 
 
 def read_balancing(nodes: Sequence[Node]) -> Balancing | None:
@@ -67,7 +74,7 @@ def _weighted(node: Node) -> WeightedRoundRobin:
         error_penalty=("errorUtilizationPenalty", number),
     )
     if "update_period" in given:
-        given["update_period"] = max(given["update_period"], 0.1)  # gRFC A58: less is 100 ms
+        given["update_period"] = max(given["update_period"], _MIN_PERIOD)
     return node.make(WeightedRoundRobin, **given)
 
 
@@ -82,11 +89,15 @@ def _ring_hash(node: Node) -> RingHash:
         max_ring_size=("maxRingSize", integer),
         header=("requestHashHeader", text),
     )
-    # In proto3 an empty string is no other than a field that is not there.
-    if not given.get("header"):
-        given.pop("header", None)
+    # In proto3, 0 and an empty string are the same as an absent field.
+    given = {"max_ring_size": MAX_RING_SIZE} | {name: value for name, value in given.items() if value}
+    if "header" in given:
+        given["header"] = given["header"].lower()
     # The ring of the gRFC: the JSON may be that of clients in other languages too.
-    return node.make(RingHash, **given, places=None)
+    ring = node.make(RingHash, **given, places=None)
+    return replace(
+        ring, min_ring_size=min(ring.min_ring_size, _RING_CAP), max_ring_size=min(ring.max_ring_size, _RING_CAP)
+    )
 
 
 def _outlier_detection(node: Node) -> OutlierDetection:
@@ -100,6 +111,8 @@ def _outlier_detection(node: Node) -> OutlierDetection:
         max_ejected_percent=("maxEjectionPercent", integer),
         failure_percentage=("failurePercentageEjection", _failure_percentage),
     )
+    if given.get("interval") == 0:
+        given["interval"] = _MIN_PERIOD
     # In gRPC's JSON a rule that is not there is off; the class in Python has one on.
     given["success_rate"] = node.optional("successRateEjection", _success_rate)
     child = read_balancing(node.items("childPolicy"))

@@ -22,7 +22,7 @@ Made = TypeVar("Made")
 
 _log: Final = logging.getLogger("orbit_net.client")
 
-_DURATION = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)s").fullmatch
+_DURATION = re.compile(r"(\d{1,12}(?:\.\d{0,9})?|\.\d{1,9})s", re.ASCII).fullmatch
 
 
 def text(node: Node) -> str:

@@ -93,7 +93,7 @@ class RetryThrottling:
 
     def __post_init__(self) -> None:
         whole("RetryThrottling.max_tokens", self.max_tokens, 1, 1_000)
-        number("RetryThrottling.token_ratio", self.token_ratio, 0.001)
+        number("RetryThrottling.token_ratio", self.token_ratio, 0, above=True)
 
 
 def _statuses(name: str, given: Any, *, least: int) -> frozenset[Status]:

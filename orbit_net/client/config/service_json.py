@@ -60,9 +60,15 @@ def _policies(root: _Node) -> list[str]:
     names = [name for node in root.items("loadBalancingConfig") for name in node.mapping]
     # The older field counts only where the newer is empty (service_config.proto). It is an enum there, which JSON
     # writes in capitals, while policies have names in lower case.
-    if not names and "loadBalancingPolicy" in root.mapping:
-        names.append(root.required("loadBalancingPolicy", _text).lower())
-    return names
+    older = None if names else root.optional("loadBalancingPolicy", _policy_name)
+    return [older] if older else names
+
+
+def _policy_name(node: _Node) -> str | None:
+    if type(node.value) is int and node.value in (0, 1):
+        return "round_robin" if node.value else None
+    name = _text(node).lower()
+    return None if name in ("", "unspecified") else name
 
 
 def _method(node: _Node) -> MethodConfig:
@@ -100,15 +106,18 @@ def _name(node: _Node) -> str:
     return f"{service}/{method}" if method else service
 
 
-def _retry(node: _Node) -> RetryPolicy:
+def _retry(node: _Node) -> RetryPolicy | None:
     node.only("maxAttempts", "initialBackoff", "maxBackoff", "backoffMultiplier", "retryableStatusCodes")
-    return node.make(
-        RetryPolicy,
-        max_attempts=node.required("maxAttempts", _integer),
-        initial_backoff=node.required("initialBackoff", _duration),
-        max_backoff=node.required("maxBackoff", _duration),
-        backoff_multiplier=node.required("backoffMultiplier", _number),
-        retryable_status_codes=node.required("retryableStatusCodes", _statuses),
+    fields = {
+        "max_attempts": node.required("maxAttempts", _integer),
+        "initial_backoff": node.required("initialBackoff", _duration),
+        "max_backoff": node.required("maxBackoff", _duration),
+        "backoff_multiplier": node.required("backoffMultiplier", _number),
+    }
+    # OK is a valid code in the list, but a call that succeeds is not retried.
+    codes = node.required("retryableStatusCodes", _statuses)
+    return (
+        None if codes == {Status.OK} else node.make(RetryPolicy, **fields, retryable_status_codes=codes - {Status.OK})
     )
 
 
@@ -118,7 +127,7 @@ def _hedging(node: _Node) -> HedgingPolicy:
         HedgingPolicy,
         max_attempts=node.required("maxAttempts", _integer),
         hedging_delay=node.optional("hedgingDelay", _duration) or 0.0,
-        non_fatal_status_codes=node.optional("nonFatalStatusCodes", _statuses) or frozenset(),
+        non_fatal_status_codes=(node.optional("nonFatalStatusCodes", _statuses) or frozenset()) - {Status.OK},
     )
 
 

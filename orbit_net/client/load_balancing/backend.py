@@ -105,6 +105,10 @@ class Backend:
             return f"{self.name} says that it is not serving"
         return f"{self.name} is ejected" if self.ejected else f"{self.name} is {self.state.value}"
 
+    def connect(self) -> None:
+        """Begin to connect. Does not wait."""
+        self.subchannel.connect()
+
     def on_connection(self, _: Subchannel) -> None:
         """Take notice that the connection has another state: the observer of the subchannel."""
         self._on_connection(self)

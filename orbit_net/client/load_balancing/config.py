@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 __all__ = [
+    "MAX_RING_SIZE",
     "Balancing",
     "FailurePercentage",
     "LeastRequest",
@@ -25,6 +26,9 @@ __all__ = [
     "check_balancing",
     "picking_policy",
 ]
+
+MAX_RING_SIZE: Final = 8_388_608
+"""The largest ring size that gRFC A42 allows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,8 +56,8 @@ class WeightedRoundRobin:
     error_penalty: float = 1.0
 
     def __post_init__(self) -> None:
-        settle(self, "blackout", zero=True)
-        settle(self, "expiry", "report_period", "update_period")
+        settle(self, "blackout", "expiry", "report_period", zero=True)
+        settle(self, "update_period")
         number("WeightedRoundRobin.update_period", self.update_period, 0.1)
         number("WeightedRoundRobin.error_penalty", self.error_penalty, 0)
 
@@ -78,7 +82,8 @@ class LeastRequest:
 class RingHash:
     """Calls with the same key go to the same backend, and most still do when one comes or leaves (gRFC A42, A76).
 
-    The key is the ``hash_key`` of the call, else the value of the metadata ``header``, else chance.
+    The key is the ``hash_key`` of the call, else the value of the metadata ``header``. A call without a key goes
+    to a random READY backend.
 
     Each server has ``places`` on the ring for each unit of its weight, so that one that leaves moves only its own keys;
     the 128 give servers equal shares within some 10 %. They are halved while the ring would have more than
@@ -95,7 +100,7 @@ class RingHash:
     def __post_init__(self) -> None:
         whole("RingHash.places", self.places, 1, 65_536, optional=True)
         for name in ("min_ring_size", "max_ring_size"):
-            whole(f"RingHash.{name}", getattr(self, name), 1, 8_388_608)
+            whole(f"RingHash.{name}", getattr(self, name), 1, MAX_RING_SIZE)
         if self.min_ring_size > self.max_ring_size:
             raise bad("RingHash.min_ring_size", self.min_ring_size, f"at most max_ring_size, {self.max_ring_size}")
         header: Any = self.header
@@ -159,7 +164,8 @@ class OutlierDetection:
     child: PickFirst | RoundRobin | WeightedRoundRobin | LeastRequest | RingHash = field(default_factory=RoundRobin)
 
     def __post_init__(self) -> None:
-        settle(self, "interval", "base_ejection", "max_ejection")
+        settle(self, "interval")
+        settle(self, "base_ejection", "max_ejection", zero=True)
         whole("OutlierDetection.max_ejected_percent", self.max_ejected_percent, 0, 100)
         instance("OutlierDetection.success_rate", self.success_rate, SuccessRate)
         instance("OutlierDetection.failure_percentage", self.failure_percentage, FailurePercentage)

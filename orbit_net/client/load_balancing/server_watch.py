@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -99,14 +100,14 @@ async def _ask_health(
     """Tell whether ``service`` is SERVING now and after each change; returns when the server cannot say.
 
     A server without the health service counts as healthy and is not asked again on this connection. When the stream
-    ends otherwise the server is not healthy until it has said so again.
+    ends otherwise, the backend is TRANSIENT_FAILURE during the backoff and CONNECTING until the next response.
     """
 
     def answered(answer: HealthCheckResponse) -> None:
         on_health(answer.status == HealthCheckResponseServingStatus.SERVING)
 
     request = HealthCheckRequest(service=service)
-    if await _ask(context, _HEALTH, request, HealthCheckResponse, answered, lambda: on_health(False), backoff, random):
+    if await _ask(context, _HEALTH, request, HealthCheckResponse, answered, on_health, backoff, random):
         _log.warning("%r has no health service: it counts as healthy", context.transport)
         on_health(True)
 
@@ -120,7 +121,7 @@ async def _ask_load(
 ) -> None:
     """Tell each report of a server that sends one every ``period`` seconds; returns when it cannot."""
     request = OrcaLoadReportRequest(report_interval=timedelta(seconds=period))
-    if await _ask(context, _LOAD, request, LoadReport, on_report, lambda: None, backoff, random):
+    if await _ask(context, _LOAD, request, LoadReport, on_report, lambda _: None, backoff, random):
         _log.warning("%r does not report its load", context.transport)
 
 
@@ -130,19 +131,20 @@ async def _ask(
     request: Any,
     reply_type: type[Any],
     answered: Callable[[Any], None],
-    lost: Callable[[], None],
+    on_health: Callable[[bool | None], None],
     backoff: BackoffPolicy,
     random: Random,
 ) -> bool:
     """Read the stream, and open it again with backoff when it ends; returns True when there is no such method."""
     failures, failing = 0, LogGate(OUTAGE)
+    began = -math.inf
     while True:
-        began = anyio.current_time()
+        previous, began, responded = began, anyio.current_time(), False
         try:
             async with _call(context, path, type(request), reply_type) as call:
                 await call.send_message(request, end=True)
                 async for answer in call:
-                    failures = 0
+                    failures, responded = 0, True
                     failing.reset()
                     answered(answer)
         except RpcError as error:
@@ -156,11 +158,16 @@ async def _ask(
             reason = ConnectionLost("the server has ended the stream")
         text = "%s of %r does not answer, and is asked again: %s"
         _log.log(failing.level(anyio.current_time()), text, path, context.transport, reason)
-        # As for connecting, and from the beginning again after an answer (gRFC A17): a server that ends the stream each
-        # time it has answered is asked soon, one that never answers is left alone.
-        lost()
-        failures += 1
-        await anyio.sleep_until(began + backoff.delay(failures, random))
+        # gRFC A17: a response resets the backoff, and the next attempt is immediate. Counting from the previous stream
+        # keeps a server that ends each stream after one response from causing a busy loop.
+        if responded:
+            retry_at = previous + backoff.delay(1, random)
+        else:
+            failures += 1
+            retry_at = began + backoff.delay(failures, random)
+        on_health(None if responded and retry_at <= anyio.current_time() else False)
+        await anyio.sleep_until(retry_at)
+        on_health(None)
 
 
 def _call(context: CallContext, path: str, request_type: type[Any], reply_type: type[Any]) -> ClientStream[Any, Any]:

@@ -1,5 +1,6 @@
 """Every policy with real servers that start, stop, slow down and fail."""
 
+import socket
 from collections import Counter
 from random import Random
 
@@ -158,6 +159,27 @@ async def test_ring_hash_connects_only_to_what_it_needs():
     async with fleet(4, balancing=RingHash()) as (_, channel, stub):
         assert len(await counts(stub, 10, hash_key=b"one")) == 1
         assert sum(one.state is Connectivity.READY for one in channel.transport.subchannels) == 1
+
+
+async def test_ring_hash_without_key_does_not_wait_for_a_silent_backend():
+    """gRFC A76: it takes the first READY one."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        async with servers_only(1) as servers:
+            target = f"{servers.static},127.0.0.1:{silent.getsockname()[1]}"
+            async with Channel(target, codec=RawCodec(), balancing=RingHash(header="user")) as channel:
+                channel.connect()
+                await until(lambda: len(channel.transport.backends) == 2)
+                next(one for one in channel.transport.backends if one.name == servers.targets[0]).connect()
+                await until(lambda: ready(channel) == 1)
+                assert await counts(EchoStub(channel), 30, timeout=5) == {0: 30}
+
+
+async def test_ring_hash_without_key_connects_one_backend_at_a_time():
+    """gRFC A76: the first call wakes one backend, and later ones the rest."""
+    async with fleet(4, balancing=RingHash(header="user")) as (_, channel, stub):
+        await stub.unary(b"x")
+        assert sum(one.state is not Connectivity.IDLE for one in channel.transport.subchannels) <= 2
+        assert set(await counts(stub, 60)) == {0, 1, 2, 3}
 
 
 async def test_static_weights():

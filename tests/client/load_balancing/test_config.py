@@ -90,7 +90,7 @@ def test_the_first_known_one_counts():
 @pytest.mark.parametrize(
     ("policy", "text"),
     [
-        ({"ring_hash": {"minRingSize": 0}}, r"loadBalancingConfig\[0\]\.ring_hash: RingHash\.min_ring_size is 0"),
+        ({"ring_hash": {"minRingSize": -1}}, r"loadBalancingConfig\[0\]\.ring_hash: RingHash\.min_ring_size is -1"),
         ({"least_request": {"choiceCount": 1}}, r"least_request: LeastRequest\.choices is 1"),
         ({"weighted_round_robin": {"blackoutPeriod": 3}}, r"blackoutPeriod is 3; it must be a duration"),
         ({"outlier_detection": {"childPolicy": [{"outlier_detection": {}}]}}, r"OutlierDetection\.child is"),
@@ -110,3 +110,30 @@ def test_a_channel_takes_the_policy_of_its_config():
     assert channel.transport.policy.name == "round_robin"
     with pytest.raises(ConfigurationError, match="health_check is 3"):
         ServiceConfig(health_check=3)
+
+
+@pytest.mark.parametrize(
+    ("policy", "expected"),
+    [
+        ({"ring_hash": {"minRingSize": 16_384}}, RingHash(min_ring_size=4_096, places=None)),
+        ({"ring_hash": {"minRingSize": 0, "maxRingSize": 8_388_608}}, RingHash(places=None)),
+        ({"ring_hash": {"requestHashHeader": "X-User"}}, RingHash(header="x-user", places=None)),
+        (
+            {"weighted_round_robin": {"oobReportingPeriod": "0s", "weightExpirationPeriod": ".5s"}},
+            WeightedRoundRobin(report_period=0, expiry=0.5),
+        ),
+        (
+            {"outlier_detection": {"interval": "0s", "baseEjectionTime": "0s", "maxEjectionTime": "0s"}},
+            OutlierDetection(interval=0.1, base_ejection=0, max_ejection=0, success_rate=None),
+        ),
+    ],
+)
+def test_edge_values_of_the_grfcs_are_accepted(policy, expected):
+    """Ring sizes are capped at 4,096 (gRFC A42)."""
+    assert ServiceConfig.from_json({"loadBalancingConfig": [policy]}).balancing == expected
+
+
+@pytest.mark.parametrize(("value", "expected"), [(None, None), ("UNSPECIFIED", None), (0, None), (1, RoundRobin())])
+def test_older_policy_field_is_an_enum(value, expected):
+    """ProtoJSON allows its name, its number and null."""
+    assert ServiceConfig.from_json({"loadBalancingPolicy": value}).balancing == expected

@@ -1,12 +1,14 @@
 """Client-side health checks (gRFC A17): who says that it is not serving is not picked."""
 
+import anyio
 import pytest
 from h2.errors import ErrorCodes
 
-from orbit_net.client import Channel, Connectivity, RingHash, RoundRobin, ServiceConfig
+from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, Connectivity, RingHash, RoundRobin, ServiceConfig
 from orbit_net.errors import RpcError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.net import Failure
+from orbit_net.proto.grpc.health.v1 import HealthCheckResponse, HealthCheckResponseServingStatus
 from orbit_net.status import Status
 from support.echo import EchoStub
 from support.fleet import FAST, EitherCodec, fleet, ready, servers_only
@@ -142,3 +144,33 @@ async def test_pick_first_does_not_ask():
         async with Channel(servers.static, codec=EitherCodec(), settings=FAST, service_config=config) as channel:
             assert await answers(EchoStub(channel), 2) == {0}
     assert registries.asked == 0
+
+
+async def test_ended_stream_is_reopened_immediately_but_not_in_a_loop():
+    """After a response there is no backoff, and the backend is CONNECTING; the second time it has to wait."""
+    ends = [anyio.Event(), anyio.Event()]
+    respond, streams = anyio.Event(), []
+
+    class Ending(GrpcHealthService):
+        async def watch(self, request):
+            streams.append(request)
+            if len(streams) > 1:
+                await respond.wait()
+            yield HealthCheckResponse(status=HealthCheckResponseServingStatus.SERVING)
+            await ends[len(streams) - 1].wait()
+
+    settings = ChannelSettings(backoff=BackoffPolicy(initial=100))
+    async with (
+        servers_only(1, beside=lambda _: [Ending(HealthRegistry())]) as servers,
+        Channel(servers.static, codec=EitherCodec(), settings=settings, service_config=CHECKED) as channel,
+    ):
+        channel.connect()
+        await until(lambda: ready(channel) == 1)
+        ends[0].set()
+        await until(lambda: len(streams) == 2)
+        assert channel.state is Connectivity.CONNECTING
+        respond.set()
+        await until(lambda: ready(channel) == 1)
+        ends[1].set()
+        await until(lambda: channel.state is Connectivity.TRANSIENT_FAILURE)
+        assert len(streams) == 2

@@ -4,7 +4,7 @@
                   states of backends ──▲                     ▲── call
 
 As in gRPC, a policy is told what has changed, and decides then whatever can be decided before a call comes; a picker
-is what is asked for each call, so all of its cost is paid once a call. Neither waits, connects, or asks for the time.
+is what is asked for each call, so all of its cost is paid once a call. Neither waits or asks for the time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ __all__ = ["Candidate", "CandidateT", "PickInfo", "Picker", "Policy"]
 
 
 class Candidate(Protocol):
-    """What policies read of a backend. They never change one."""
+    """What policies read of a backend. They never change its state themselves."""
 
     @property
     def name(self) -> str:
@@ -50,6 +50,9 @@ class Candidate(Protocol):
     @property
     def reported(self) -> ReportedWeight | None:
         """What its server has reported of its load; None before the first report."""
+
+    def connect(self) -> None:
+        """Request a connection without waiting for it. Only a lazy policy has to."""
 
 
 class PickInfo(Protocol):

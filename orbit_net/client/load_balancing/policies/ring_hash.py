@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from array import array
 from bisect import bisect_left
+from itertools import chain
 from typing import TYPE_CHECKING, Generic
 
 from orbit_net.client.connectivity import Connectivity
@@ -117,13 +118,16 @@ class RingHashPicker(Generic[CandidateT]):
     at the states of the moment, because it also picks what is not READY: a call makes its backend connect, and waits.
     """
 
-    __slots__ = ("_backends", "_header", "_live", "_random")
+    __slots__ = ("_any_ready", "_backends", "_connecting", "_header", "_live", "_random")
 
     def __init__(self, backends: Sequence[CandidateT], live: Ring, header: bytes | None, random: Random) -> None:
         self._backends = backends
         self._live = live
         self._header = header
         self._random = random
+        states = {backend.state for backend in backends}
+        self._any_ready = Connectivity.READY in states
+        self._connecting = Connectivity.CONNECTING in states
 
     def pick(self, call: PickInfo) -> CandidateT | None:
         """Return the backend of the key, or of those after it the first that does not fail."""
@@ -131,6 +135,8 @@ class RingHashPicker(Generic[CandidateT]):
         if not live:
             return None
         value = self._hash(call)
+        if value is None:
+            return self._pick_any()
         backend = self._backends[live.find(value)]
         if backend.state is Connectivity.READY:
             return backend
@@ -139,11 +145,27 @@ class RingHashPicker(Generic[CandidateT]):
             backend = next((one for one in near if one.state is not Connectivity.TRANSIENT_FAILURE), backend)
         return backend if _may_take(backend) else None
 
-    def _hash(self, call: PickInfo) -> int:
-        """Return where the call stands on the ring.
+    def _pick_any(self) -> CandidateT | None:
+        """Return the first READY backend after a random position, for a call without a key (gRFC A76).
 
-        gRFC A76, "Request Hash Key": several values of the header count as one, joined by commas; a call without any
-        goes to a place by chance.
+        An IDLE backend on the way is asked to connect, but only while no other one is connecting.
+        """
+        live, value = self._live, self._random.getrandbits(64)
+        for number in chain((live.find(value),), live.following(value, len(live))):
+            backend = self._backends[number]
+            if backend.state is Connectivity.READY:
+                return backend
+            if backend.state is Connectivity.IDLE and not self._connecting:
+                self._connecting = True
+                backend.connect()
+            if self._connecting and not self._any_ready:
+                break
+        return None
+
+    def _hash(self, call: PickInfo) -> int | None:
+        """Return the call's position on the ring; None if it has no key.
+
+        gRFC A76, "Request Hash Key": several values of the header count as one, joined by commas.
         """
         if call.hash_key is not None:
             return xxh64(call.hash_key)
@@ -151,7 +173,7 @@ class RingHashPicker(Generic[CandidateT]):
             values = [value for name, value in call.fields if name == self._header]
             if values:
                 return xxh64(b",".join(values))
-        return self._random.getrandbits(64)
+        return None
 
 
 class RingHashPolicy(Policy[CandidateT]):
