@@ -27,6 +27,7 @@ from orbit_net.observe.histogram import Histogram
 from orbit_net.privacy import DIRECTORY
 from orbit_net.telemetry.http_page import HttpPage
 from orbit_net.telemetry.metrics import INSTRUMENTS, Metrics
+from orbit_net.telemetry.multiprocess import MultiprocessExporter
 from orbit_net.telemetry.worker_pages import merge_pages, page_address, read_pages
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from orbit_net.telemetry.cells import Readings
     from orbit_net.telemetry.instruments import Instrument
 
-__all__ = ["MetricsCollector", "MetricsServer", "metrics_server", "worker_metrics"]
+__all__ = ["MetricsCollector", "MetricsServer", "MultiprocessExporter", "metrics_server", "worker_metrics"]
 
 _FORMAT: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TURN: Final = 1_000

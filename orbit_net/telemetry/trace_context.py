@@ -142,6 +142,9 @@ def _extract(fields: Fields, propagator: TextMapPropagator) -> Context:
     carrier: dict[str, list[str]] = {}
     for name, value in fields:
         carrier.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
+    if "baggage" in carrier:
+        # Several fields are one list (W3C Baggage), but older versions of OpenTelemetry read only the first.
+        carrier["baggage"] = [",".join(carrier["baggage"])]
     return propagator.extract(carrier, Context())
 
 

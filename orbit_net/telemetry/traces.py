@@ -73,22 +73,22 @@ class _Traced(CallObserver):
             _end(span, attempt.status, None)
 
     def message_sent(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
-        self._add_message("Outbound message sent", attempt, attempt.sent, size, compressed_size)
+        span = self._attempts.get(attempt.number)
+        if span is not None:
+            _add_message(span, "Outbound message", attempt.sent, "message-size", size)
+            if compressed_size != size:
+                _add_message(
+                    span, "Outbound message compressed", attempt.sent, "message-size-compressed", compressed_size
+                )
 
     def message_received(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
-        self._add_message("Inbound message read", attempt, attempt.received, size, compressed_size)
-
-    def _add_message(self, event: str, attempt: AttemptRecord, number: int, size: int, compressed_size: int) -> None:
         span = self._attempts.get(attempt.number)
-        if span is None:
-            return
-        attributes = {"sequence-number": number - 1}
-        if size == compressed_size:
-            attributes["message-size"] = size
-        else:
-            attributes["message-size-uncompressed"] = size
-            attributes["message-size-compressed"] = compressed_size
-        span.add_event(event, attributes)
+        if span is not None:
+            if compressed_size != size:
+                _add_message(
+                    span, "Inbound compressed message", attempt.received, "message-size-compressed", compressed_size
+                )
+            _add_message(span, "Inbound message", attempt.received, "message-size", size)
 
     def ended(self, call: CallRecord) -> None:
         if call.last is not None:
@@ -198,3 +198,8 @@ def _end(span: Span, status: Status, message: str | None) -> None:
     else:
         span.set_status(StatusCode.ERROR, f"{status.name}: {message}" if message else status.name)
     span.end()
+
+
+def _add_message(span: Span, event: str, count: int, attribute: str, size: int) -> None:
+    """Add the gRFC A72 event of the ``count``-th message in one direction."""
+    span.add_event(event, {"sequence-number": count - 1, attribute: size})

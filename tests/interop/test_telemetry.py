@@ -63,7 +63,7 @@ async def test_our_server_joins_the_trace_of_a_grpcio_client(finished):
     [served] = finished()
     assert (served.name, served.context.trace_id) == ("Recv.test.Echo.Unary", caller.trace_id)
     assert (served.parent.span_id, served.parent.is_remote) == (caller.span_id, True)
-    assert [event.name for event in served.events] == ["Inbound message read", "Outbound message sent"]
+    assert [event.name for event in served.events] == ["Inbound message", "Outbound message"]
 
 
 class Relay(Echo):

@@ -80,3 +80,14 @@ def test_what_is_written_is_what_the_propagator_writes(state, extra):
 def test_nothing_to_say():
     """Without a span there are no fields."""
     assert FIELDS.write(Context()) == []
+
+
+def test_several_baggage_fields_are_one_list():
+    """OpenTelemetry 1.27 reads only the first value that it is given."""
+
+    class FirstOnly(W3CBaggagePropagator):
+        def extract(self, carrier, context=None, *rest):
+            return super().extract({name: values[:1] for name, values in carrier.items()}, context, *rest)
+
+    context = TraceFields(FirstOnly()).read([(b"baggage", b"tenant=a"), (b"baggage", b"user=b")])
+    assert baggage.get_all(context) == {"tenant": "a", "user": "b"}

@@ -71,7 +71,7 @@ async def test_what_a_span_says():
     assert [span.kind for span in (sent, attempt, served)] == [SpanKind.CLIENT, SpanKind.INTERNAL, SpanKind.SERVER]
     assert attempt.attributes == {"previous-rpc-attempts": 0, "transparent-retry": False}
     message = {"sequence-number": 0, "message-size": 4}
-    there, back = ("Outbound message sent", message), ("Inbound message read", message)
+    there, back = ("Outbound message", message), ("Inbound message", message)
     assert [(event.name, event.attributes) for event in attempt.events] == [there, back]
     assert [(event.name, event.attributes) for event in served.events] == [back, there]
     assert not sent.events
@@ -90,14 +90,19 @@ async def test_messages_of_a_stream():
                 await stream.end()
                 assert await stream.recv_message() is None
             await until(lambda: len(finished()) == 3)
-    sent = [event.attributes for event in named(finished(), "Attempt.test.Echo.Chat").events if "sent" in event.name]
-    assert sent[0] == {"sequence-number": 0, "message-size": 1}
-    compressed = sent[1]["message-size-compressed"]
-    assert 0 < compressed < 1_000
-    assert sent[1] == {"sequence-number": 1, "message-size-uncompressed": 10_000, "message-size-compressed": compressed}
-    read = [event.attributes for event in named(finished(), "Recv.test.Echo.Chat").events if "read" in event.name]
-    assert [one["message-size-compressed"] for one in read[1:]] == [compressed]
-    assert read[1]["message-size-uncompressed"] == 10_000
+    sent, read = (
+        [(event.name, event.attributes) for event in named(finished(), span).events if event.name.startswith(direction)]
+        for span, direction in (("Attempt.test.Echo.Chat", "Outbound"), ("Recv.test.Echo.Chat", "Inbound"))
+    )
+    small, large = {"sequence-number": 0, "message-size": 1}, {"sequence-number": 1, "message-size": 10_000}
+    compressed = {"sequence-number": 1, "message-size-compressed": sent[2][1]["message-size-compressed"]}
+    assert 0 < compressed["message-size-compressed"] < 1_000
+    assert sent == [
+        ("Outbound message", small),
+        ("Outbound message", large),
+        ("Outbound message compressed", compressed),
+    ]
+    assert read == [("Inbound message", small), ("Inbound compressed message", compressed), ("Inbound message", large)]
 
 
 class Refusing(Echo):
