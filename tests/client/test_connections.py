@@ -357,8 +357,8 @@ def test_bad_channel_settings(settings, named):
 
 def test_bad_targets():
     """A bad target is refused when the channel is made, without an event loop."""
-    with pytest.raises(ConfigurationError, match="'nonsense'"):
-        Channel("nonsense")
+    with pytest.raises(ConfigurationError, match="'non sense'"):
+        Channel("non sense")
 
 
 async def test_small_calls_are_not_delayed():

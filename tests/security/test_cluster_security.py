@@ -195,8 +195,8 @@ def test_which_server_is_taken_for_a_node():
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"tls": "n1.crt"}, "ClusterSecurity.tls is 'n1.crt'; it must be a TlsConfig, or None"),
-        ({"secret": "0123456789abcdef"}, "ClusterSecurity.secret is '0123456789abcdef'; it must be a ClusterSecret"),
+        ({"tls": "n1.crt"}, "ClusterSecurity.tls is of type str; it must be a TlsConfig, or None"),
+        ({"secret": "0123456789abcdef"}, "ClusterSecurity.secret is of type str; it must be a ClusterSecret"),
         ({"allow": {N1}}, "ClusterSecurity.allow is"),
         ({"trusted": "10.1.0.0/16"}, "a list of networks, such as"),
         ({"trusted": ["10.1.2.3/16"]}, "10.1.2.3/16 has host bits set"),
