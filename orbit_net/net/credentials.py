@@ -12,6 +12,7 @@ import anyio.to_thread
 from anyio.streams.tls import TLSAttribute
 
 from orbit_net.errors import ConfigurationError, ConnectError
+from orbit_net.fork import reset_in_child
 from orbit_net.net.tls import TlsMaterial, file_of, host_of
 from orbit_net.net.tlscontext import build_context, signature
 from orbit_net.net.tlsstream import TlsStream
@@ -49,9 +50,13 @@ class Credentials:
         self._current = config  # with the provider's latest material
         self._complaint: object = None
         self._twin: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
-        self._loading = Lock()
+        self._new_lock()
+        reset_in_child(self, Credentials._new_lock)
         self._watched = anyio.Lock()
         self.reload()
+
+    def _new_lock(self) -> None:
+        self._loading = Lock()
 
     @classmethod
     def for_client(cls, config: TlsConfig) -> Self:

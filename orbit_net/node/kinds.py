@@ -140,6 +140,8 @@ class FilePath(Text):
         path = Text.read(self, os.fspath(value) if isinstance(value, os.PathLike) else value)
         if "\0" in path:
             raise WrongValue(value, self.allowed)
+        if "-----BEGIN " in path:  # paths are printed, and this may be a key
+            raise WrongValue(value, "the path of a file, not its content")
         return _unless_in_use(path, os.path.expanduser(path))
 
     def parse(self, text: str) -> str:
