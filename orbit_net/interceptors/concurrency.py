@@ -66,7 +66,9 @@ class ConcurrencyLimit:
         # Refused before anything was done for it: a queue that grows under overload only makes all of its calls late.
         if len(self._queue) >= self.queue:
             self.shed += 1
-            raise GRPCError(self._status, f"the server is busy: {self.limit} calls are being handled")
+            raise GRPCError(
+                self._status, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
+            )
         turn = anyio.Event()
         self._queue.append(turn)
         try:
