@@ -166,15 +166,16 @@ async def test_assigned_metadata_returns_through_set_trailing_metadata():
     class Mirror(Echo):
         async def unary(self, request):
             call = current_call()
-            call.set_trailing_metadata({"x-seen": call.metadata["x-sent"]})
+            with deprecated():  # here, since warning filters are per context on free-threaded builds
+                call.set_trailing_metadata({"x-seen": call.metadata["x-sent"]})
             return request
 
     async with ChannelFor([Mirror()], RawCodec()) as channel:
         stub = EchoStub(channel)
         with deprecated():
             stub.metadata = {"x-sent": "1"}
-            call = stub.unary(b"a")
-            await call
+        call = stub.unary(b"a")
+        await call
     assert call.trailing_metadata["x-seen"] == "1"
 
 
