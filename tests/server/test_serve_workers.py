@@ -94,6 +94,16 @@ def ended(process):
 
 
 @pytest.mark.slow
+def test_worker_keeps_serving_after_terminating_a_child(anyio_backend):
+    with program(anyio_backend) as (_, target):
+
+        async def main():
+            assert await ask(target, "fork") in await all_of(target)
+
+        anyio.run(main, backend=anyio_backend)
+
+
+@pytest.mark.slow
 def test_one_that_is_killed_is_replaced(anyio_backend):
     """All serve at the same port; when one is gone the others go on, no call fails, and another one takes its place."""
     with program(anyio_backend) as (process, target):

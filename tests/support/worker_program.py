@@ -1,11 +1,14 @@
 """A program that serves with several processes: ``worker_program.py BACKEND ADDRESS``.
 
 Each call waits as long as it says, or for a byte from the port that it names (``port 1234``), and gives the process
-that has served it. While there is the file that the variable ``BROKEN`` names, no process comes to serve.
+that has served it; ``fork`` forks a child and terminates it.
+While there is the file that the variable ``BROKEN`` names, no process comes to serve.
 """
 
 import logging
+import multiprocessing
 import os
+import signal
 import sys
 from pathlib import Path
 
@@ -22,7 +25,12 @@ class Slow(Echo):
 
     async def unary(self, request):
         """Tell who serves."""
-        if request.startswith(b"port "):
+        if request == b"fork":
+            child = multiprocessing.get_context("fork").Process(target=signal.pause)
+            child.start()
+            child.terminate()
+            await anyio.to_thread.run_sync(child.join)
+        elif request.startswith(b"port "):
             async with await anyio.connect_tcp("127.0.0.1", int(request.removeprefix(b"port "))) as gate:
                 await gate.receive()
         else:

@@ -2,7 +2,9 @@
 
 import pytest
 
+from orbit_net import sync
 from support.blocking import serving
+from support.echo import Echo, RawCodec
 from support.programs import output_of
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
@@ -61,3 +63,17 @@ def test_greenlets_make_calls_and_asyncio_still_runs(library, order):
     with serving() as stub:
         target = stub.channel.target.replace("127.0.0.1", "localhost")
         assert output_of(program, target, warnings="ignore") == ["50", "streamed", "both", "asyncio", "after"]
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.parametrize("order", ["patch import", "import patch", "import call bare-fork patch"])
+def test_tls_works_with_a_patched_ssl_module(library, order, site):
+    """One channel is created at import and another after patching, which replaces ``ssl.SSLContext``."""
+    connect = "stub = BlockingEchoStub(sync.Channel(sys.argv[1], codec=RawCodec(), proxy=None, tls=tls), timeout=20)\n"
+    tls = "from orbit_net.client import TlsConfig\ntls = TlsConfig(ca=sys.argv[2])\n"
+    steps = STEPS | {"patch": PATCH[library], "import": STEPS["import"] + tls + connect}
+    call = "print(stub.unary(b'secure').decode())\n"
+    program = "import os, sys\n" + "".join(steps[step] for step in order.split()) + call + connect + call
+    with sync.Server([Echo()], codec=RawCodec(), tls=site.for_server()) as server:
+        [target] = server.listen("127.0.0.1:0")
+        assert output_of(program, target, str(site.for_client().ca), warnings="ignore") == ["secure", "secure"]
