@@ -48,7 +48,8 @@ def chosen_resolver(
     if connector is not None and (resolver is not None or dial is not None):
         raise ConfigurationError("a connector leaves nothing to resolve or to dial; use dial for many addresses")
     found = resolver_for(target) if resolver is None else resolver
-    by_proxy = dial is None and isinstance(found, DnsResolver) and resolver is None and proxy_for(target, proxy)
+    # A proxy would not use the DNS server that a target names, so it is given the addresses.
+    by_proxy = dial is None and type(found) is DnsResolver and resolver is None and proxy_for(target, proxy)
     if isinstance(found, DnsResolver) and (connector is not None or by_proxy):
         # There is one place to connect to, whatever the name stands for; a proxy looks it up itself.
         return FixedResolver([ResolvedEndpoint(addresses=(found.address,))], authority=found.authority)

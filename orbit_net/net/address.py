@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -10,7 +11,16 @@ from urllib.parse import unquote, urlsplit
 from orbit_net.errors import ConfigurationError
 from orbit_net.net.redaction import without_credentials
 
-__all__ = ["Address", "TcpAddress", "UnixAddress", "parse_address", "parse_target", "refuse_user", "split_scheme"]
+__all__ = [
+    "Address",
+    "TcpAddress",
+    "UnixAddress",
+    "parse_address",
+    "parse_target",
+    "refuse_user",
+    "split_dns_server",
+    "split_scheme",
+]
 
 _FORMS = "host:port, dns:///host:port, ipv4:a.b.c.d:port, ipv6:[a::b]:port, unix:/path, unix-abstract:name, http(s)://host:port"
 
@@ -135,6 +145,12 @@ def _parse(target: str, default_port: int | None) -> Address:
     return _tcp(target, target, default_port)
 
 
+def split_dns_server(target: str) -> tuple[TcpAddress | None, str]:
+    """Return the server of ``dns://server/host:port`` (default port 53) and the target without it; else None."""
+    found = re.fullmatch(r"(?i)dns://([^/]+)/(.+)", target)
+    return (None, target) if found is None else (_tcp(target, found[1], 53), f"dns:///{found[2]}")
+
+
 def _after_authority(target: str, rest: str) -> str:
     if not rest.startswith("//"):
         return rest.removeprefix("/")
@@ -142,7 +158,7 @@ def _after_authority(target: str, rest: str) -> str:
     if not slash:
         raise ConfigurationError(f"the target {target!r} lacks a slash: dns:///host:port")
     if authority:
-        raise ConfigurationError(f"the target {target!r} names the DNS server {authority!r}; only the system's is used")
+        raise ConfigurationError(f"the target {target!r} names the DNS server {authority!r}; only a channel uses one")
     return endpoint
 
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from orbit_net.net import TcpAddress
 
-__all__ = ["DnsResolver", "FixedResolver"]
+__all__ = ["DnsResolver", "DnsServerResolver", "FixedResolver"]
 
 
 class FixedResolver:
@@ -56,10 +56,29 @@ class DnsResolver:
         address = self._address
         # Where IPv6 is announced and does not work, the second attempt is IPv4,
         # and not one more of the same (RFC 8305 §4).
-        found = interleave(await lookup(address))
+        found = interleave(await self._lookup())
         return Resolution(
             endpoints=tuple(ResolvedEndpoint(addresses=(one,), server_name=address.server_name) for one in found)
         )
 
+    async def _lookup(self) -> list[TcpAddress]:
+        return await lookup(self._address)
+
     def __repr__(self) -> str:
         return f"<DnsResolver of {self._address}>"
+
+
+class DnsServerResolver(DnsResolver):
+    """Queries the DNS server of a target ``dns://server/host:port`` instead of the system's resolver."""
+
+    def __init__(self, address: TcpAddress, server: TcpAddress) -> None:
+        super().__init__(address)
+        self._server = server
+
+    async def _lookup(self) -> list[TcpAddress]:
+        from orbit_net.net.dns import lookup_at  # noqa: PLC0415 - few targets name a server
+
+        return await lookup_at(self._server, self._address)
+
+    def __repr__(self) -> str:
+        return f"<DnsResolver of {self._address} at {self._server}>"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from orbit_net.client.resolve.builtin import DnsResolver, FixedResolver
+from orbit_net.client.resolve.builtin import DnsResolver, DnsServerResolver, FixedResolver
 from orbit_net.client.resolve.resolution import ResolvedEndpoint
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TcpAddress, parse_target, refuse_user, split_scheme
+from orbit_net.net.address import split_dns_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,9 +56,10 @@ def resolver_for(target: str) -> Resolver:
         return FixedResolver([_endpoint(target, f"{scheme}:{part}") for part in _parts(target, rest.lstrip("/"))])
     if scheme == "static":
         return FixedResolver([_static(target, part) for part in _parts(target, rest.removeprefix("///"))])
+    server, target = split_dns_server(target)
     address = parse_target(target)
     if isinstance(address, TcpAddress) and not address.literal:
-        resolver = DnsResolver(address)
+        resolver = DnsResolver(address) if server is None else DnsServerResolver(address, server)
         if scheme not in ("http", "https") and not re.search(r":\d+$", target):
             resolver.authority = address.host  # as written: virtual hosts often do not match a name with a port
         return resolver
