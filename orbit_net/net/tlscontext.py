@@ -22,6 +22,8 @@ __all__ = ["build_context", "signature"]
 _log: Final = logging.getLogger("orbit_net.net")
 
 _ROOTS: Final = "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
+_PARTIAL_CHAIN: Final = getattr(ssl, "VERIFY_X509_PARTIAL_CHAIN", 0x80000)
+"""OpenSSL's flag, also where the interpreter has no name for it."""
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """For TLS 1.2: what RFC 9113 appendix A does not prohibit. TLS 1.3 has its own list, all of which is allowed."""
 _MINIMUM: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -56,7 +58,7 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
     # even have checked.
     context.hostname_checks_common_name = False
     # Any trusted certificate ends a chain, not only a self-signed one (RFC 5280 §6.1.1), as in grpcio and Go.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.verify_flags |= _PARTIAL_CHAIN
     if config.certificate is not None:
         _load_pair(context, config)
     elif server:
