@@ -19,10 +19,10 @@ STEPS ?= 1000000
 KILLS ?= 50
 WORK ?= one-by-one
 # Other interpreters run what depends on the interpreter; peers, generators, attacks, tools and long searches run once.
-UNIT := -m 'not once and not stress' --ignore=tests/bench --ignore=tests/benchmark --ignore=tests/chaos --ignore=tests/cli --ignore-glob='tests/compat/test_api*' --ignore=tests/compat/test_rolling_upgrade.py --ignore=tests/compiler --ignore=tests/config --ignore=tests/conformance --ignore=tests/contract --ignore=tests/directory --ignore=tests/docs --ignore=tests/interop --ignore=tests/keyspace --ignore=tests/node --ignore=tests/security --ignore=tests/telemetry
+UNIT := -m 'not once and not stress' --ignore=tests/tools/bench --ignore=tests/tools/benchmark --ignore=tests/system/chaos --ignore=tests/tools/cli --ignore-glob='tests/compat/test_api*' --ignore=tests/compat/test_rolling_upgrade.py --ignore=tests/compiler --ignore=tests/cluster/node/config --ignore=tests/system/conformance --ignore=tests/contract --ignore=tests/cluster/directory --ignore=tests/docs --ignore=tests/interop --ignore=tests/cluster/keyspace --ignore=tests/cluster/node --ignore=tests/cluster/auth --ignore=tests/telemetry
 # PyPy runs what its collector, its JIT and its own modules for sockets and TLS can break: the core and the parts that wait.
 # Codecs of others, examples, directories and attacks are the same Python on top of that, and would double the time.
-PYPY := -m 'not stress and (jit or not once)' tests/wire tests/codec tests/model tests/net tests/client tests/server tests/messaging tests/raft
+PYPY := -m 'not stress and (jit or not once)' tests/rpc/http2 tests/rpc/codec tests/cluster/model tests/rpc/transport tests/rpc/client tests/rpc/server tests/cluster/actors tests/cluster/raft
 # The interpreter that make pypy has set up, or nothing.
 PYPY_BIN = $(wildcard .venv-pypy/bin/python)
 # Files, and folders too: a removed file changes only its folder.
@@ -40,7 +40,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance connect-conformance architecture docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance connect-conformance docs build release lock clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -88,11 +88,11 @@ stalls: .venv-full/installed ## repeat each async test with clocks that jump by 
 stress: floods costs ## flood, overload and kill what can be; measure costs that must not grow
 
 floods: .venv-full/installed
-	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/chaos --ignore=tests/codec -m stress
+	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec -m stress
 
 # What is measured in CPU seconds runs alone: other work beside it makes the same work dearer.
 costs: .venv-full/installed
-	$(BIN)/pytest -q tests/chaos tests/codec -m stress
+	$(BIN)/pytest -q tests/system/chaos tests/rpc/codec -m stress
 
 sim-raft: .venv-full/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
 	$(BIN)/python scripts/sim_raft.py --seed $(SEED) --steps $(STEPS)
@@ -116,11 +116,12 @@ chaos: .venv-full/installed ## cut, pause, kill and damage clusters of real proc
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
 
 invocations: .venv-full/installed ## 100,000 invocations over one link that is cut again and again
-	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/messaging/test_link.py -k random_cuts
+	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/cluster/actors/test_link.py -k random_cuts
 
 lint: .venv-full/ready ## check style and layout
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache
 
 types: .venv-full/installed node-tools ## check types: the source with mypy, the examples with pyright
 	$(BIN)/mypy
@@ -152,7 +153,7 @@ pure-check: .venv/installed
 	$(PURE)/python scripts/pure dist/*.whl .venv
 
 frameworks: .venv-full/frameworks ## run the examples for web frameworks and notebooks
-	$(BIN)/pytest tests/frameworks
+	$(BIN)/pytest tests/system/frameworks
 
 pypy: .venv-full/installed ## run the tests that depend on the interpreter, and the demo, on PyPy
 	@pypy=$$(sh scripts/debian.sh pypy); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
@@ -181,9 +182,6 @@ conformance: .venv-full/installed ## run the official protobuf conformance tests
 
 connect-conformance: .venv-full/installed ## run the gRPC cases of the Connect conformance suite: server and client, both loops
 	$(BIN)/python scripts/connect_conformance
-
-architecture: .venv-full/installed ## draw the layers in docs/architecture.md anew
-	$(BIN)/pytest -q tests/docs/test_architecture.py -k picture --record
 
 docs: .venv-full/installed ## make the site of docs/ in site/: no warning, no broken link
 	$(PIP) install -q $(PINS) -r scripts/website/constraints.txt
@@ -225,7 +223,7 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	touch $@
 
 # Django, Jupyter and the like are larger than all else in .venv-full, so only the targets that need them install them.
-.venv-full/frameworks: tests/frameworks/constraints.txt | .venv-full/installed
+.venv-full/frameworks: tests/system/frameworks/constraints.txt | .venv-full/installed
 .venv-full/integrations: tests/interop/constraints.txt | .venv-full/installed
 .venv-full/frameworks .venv-full/integrations:
 	$(PIP) install -q $(PINS) -r $<

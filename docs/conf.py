@@ -7,7 +7,7 @@ from typing import Any
 DOCS = Path(__file__).resolve().parent
 sys.path.insert(0, str(DOCS.parent / "scripts"))
 
-from website import names, outside, reference  # noqa: E402
+from website import attributes, names, outside, reference  # noqa: E402
 
 import orbit_net  # noqa: E402
 
@@ -16,7 +16,7 @@ author = project_copyright = "The orbit_net authors"
 version = release = orbit_net.__version__
 html_title = f"orbit_net {version}"
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_copybutton"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
 exclude_patterns = ["examples/greeter/generated"]
 
 myst_heading_anchors = 4
@@ -43,6 +43,7 @@ def setup(app: Any) -> None:
     for path, text in pages.items():
         if not path.exists() or path.read_text("utf-8") != text:  # what is the same is not read again
             path.write_text(text, "utf-8")
+    attributes.share()
     app.connect("source-read", _read)
     app.connect("missing-reference", names.find)
 

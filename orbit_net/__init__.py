@@ -3,8 +3,25 @@
 Start with :class:`orbit_net.client.Channel` and :class:`orbit_net.server.Server`.
 """
 
-from orbit_net.log_filter import filter_logs
+import sys
+from importlib.machinery import ModuleSpec
+
+from orbit_net._base.log.filter import filter_logs
 
 __version__ = "0.2.0"
 
+
+class _MovedModules:
+    """Finds the import paths of earlier releases. As the last finder, it sees no import that has a file."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if not name.startswith("orbit_net.") or name.startswith("orbit_net._"):
+            return None
+        from orbit_net._base.moved import spec_of  # noqa: PLC0415 - most programs never need the table
+
+        return spec_of(name)
+
+
+sys.meta_path.append(_MovedModules)
 filter_logs()

@@ -53,7 +53,7 @@ from grpclib.exceptions import ProtocolError as GrpclibProtocolError
 from h2.errors import ErrorCodes
 from multidict import MultiDictProxy
 
-from orbit_net.printable import printable
+from orbit_net._base.log.escape import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -111,7 +111,8 @@ def _blank(cls: type[Exception]) -> Exception:
 class OrbitError(Exception):
     """The base of everything that orbit_net raises.
 
-    ``str`` is fit for a terminal and a log, whatever a peer has said (:mod:`orbit_net.printable`); attributes such as
+    ``str`` is fit for a terminal and a log, whatever a peer has said (:mod:`orbit_net._base.log.escape`); attributes
+    such as
     :attr:`RpcError.message` have its words as they came.
 
     Its static methods make the error of a kind, for code that raises errors of its own into the tree, a

@@ -41,14 +41,14 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, g
 import betterproto2
 from betterproto2 import Casing, OutputFormat
 
-from orbit_net.codec import times
-from orbit_net.codec.failures import ParseError
-from orbit_net.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
-from orbit_net.codec.functions import parse, serialize
-from orbit_net.codec.json_reader import from_dict, from_json
-from orbit_net.codec.json_values import write_duration, write_timestamp
-from orbit_net.codec.json_writer import to_dict
-from orbit_net.codec.pool import URL_PREFIX, find_type, register
+from orbit_net._rpc.codec import times
+from orbit_net._rpc.codec.failures import ParseError
+from orbit_net._rpc.codec.fields import OPTIONS, FieldOptions, fields_of, is_compilable
+from orbit_net._rpc.codec.functions import parse, serialize
+from orbit_net._rpc.codec.json_reader import from_dict, from_json
+from orbit_net._rpc.codec.json_values import write_duration, write_timestamp
+from orbit_net._rpc.codec.json_writer import to_dict
+from orbit_net._rpc.codec.pool import URL_PREFIX, find_type, register
 from orbit_net.errors import EncodeError
 
 if TYPE_CHECKING:

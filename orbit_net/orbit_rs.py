@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.raft.core import messages
 from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
 from orbit_net.directory import NodeResolver
 from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
@@ -47,7 +48,6 @@ from orbit_net.raft import (
     VoteResponse,
     start_raft_server,
 )
-from orbit_net.raft.core import messages
 from orbit_net.transactions import (
     Abort,
     Acknowledge,

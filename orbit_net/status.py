@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
-from orbit_net.read_only import ReadOnlyDict
+from orbit_net._base.read_only import ReadOnlyDict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

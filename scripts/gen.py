@@ -13,7 +13,7 @@ from orbit_net.compiler.frontend.writer import serialize  # noqa: E402
 from orbit_net.compiler.inputs import find_inputs  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
-CODEC = ROOT / "tests" / "codec" / "protos"
+CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
 
 

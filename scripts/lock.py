@@ -7,7 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 OTHERS = {
-    "frameworks": "tests/frameworks/constraints.txt",
+    "frameworks": "tests/system/frameworks/constraints.txt",
     "integrations": "tests/interop/constraints.txt",
     "docs": "scripts/website/constraints.txt",
     "release": "scripts/release/constraints.txt",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from typing import TYPE_CHECKING
 
-from orbit_net.printable import printable
+from orbit_net._base.log.escape import printable
 
 from .frontend.locations import comments_of
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from orbit_net._base.log.escape import printable
+from orbit_net._base.public import set_module
 from orbit_net.errors import OrbitError
-from orbit_net.printable import printable
 
 __all__ = ["CompileError", "Mistake"]
 
@@ -24,6 +25,7 @@ class Mistake:
         return printable(": ".join(filter(None, [place, " ".join(self.text.splitlines())])))
 
 
+@set_module("orbit_net.compiler")
 class CompileError(OrbitError):
     """A ``.proto`` file or an option stops the generator; nothing was written.
 

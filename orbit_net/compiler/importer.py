@@ -11,7 +11,7 @@ from importlib.util import spec_from_loader
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from orbit_net.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock
 
 from .build import compile_protos
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from orbit_net.printable import printable
+from orbit_net._base.log.escape import printable
 
 from .errors import CompileError, Mistake
 

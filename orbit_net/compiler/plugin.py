@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any
 
-from orbit_net.printable import printable
+from orbit_net._base.log.escape import printable
 
 from .build import generate_files
 from .errors import CompileError, Mistake

@@ -8,8 +8,8 @@ from typing import Final
 import betterproto2
 
 from orbit_net import sync
+from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net.client import Channel, Stub
-from orbit_net.deprecation import DeprecatedMember
 from orbit_net.server import Service
 
 __all__ = ["FIELDS", "METHODS", "free_name"]

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.config import Configuration
 
+from orbit_net._rpc.http2 import KeepaliveSettings, PatienceSettings, ServerKeepaliveSettings
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.server import ServerSettings
-from orbit_net.wire import KeepaliveSettings, PatienceSettings, ServerKeepaliveSettings
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

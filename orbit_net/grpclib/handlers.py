@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import anyio
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.backend import block_of_this_task, clock, is_over, running_loop
 from orbit_net.errors import RpcError
-from orbit_net.event_loop import block_of_this_task, clock, is_over, running_loop
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
 
-from orbit_net.event_loop import loop_caller, running_loop
-from orbit_net.fork import reset_signal_in_child
+from orbit_net._base.aio.backend import loop_caller, running_loop
+from orbit_net._base.fork import reset_signal_in_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator

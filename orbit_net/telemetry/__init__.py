@@ -6,7 +6,7 @@ Each back end is a module of its own, loaded by who wants it: :mod:`orbit_net.te
 
 from typing import TYPE_CHECKING
 
-from orbit_net.late_names import late_names
+from orbit_net._base.lazy import late_names
 
 if TYPE_CHECKING:
     from orbit_net.telemetry.instruments import Instrument

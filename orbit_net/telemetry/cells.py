@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
-from orbit_net.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from orbit_net.observe.histogram import Histogram
+    from orbit_net._base.observe.histogram import Histogram
     from orbit_net.telemetry.instruments import Instrument
 
 __all__ = ["COUNTING", "OTHER", "Cells", "Family", "Labels", "Readings", "Tally"]

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final, Self
 import anyio
 import anyio.lowlevel
 
-from orbit_net.containment import let_through
+from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._rpc.server.acceptor import Acceptor
+from orbit_net._rpc.transport.loss import LOST
+from orbit_net._rpc.transport.socket import close_stream
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import listen, parse_address, tls_for
-from orbit_net.net.loss import LOST
-from orbit_net.net.socket import close_stream
 from orbit_net.server import ConnectionLimits, ServerSettings
-from orbit_net.server.acceptor import Acceptor
-from orbit_net.tasks import Openable, TaskOwner
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

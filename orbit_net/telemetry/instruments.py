@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from orbit_net.observe.histogram import LATENCIES, SIZES
+from orbit_net._base.observe.histogram import LATENCIES, SIZES
+from orbit_net._base.public import set_module
 
 __all__ = ["Instrument", "counter", "gauge", "histogram"]
 
@@ -13,6 +14,7 @@ _SUFFIXES: Final = {"s": "_seconds", "By": "_bytes"}
 _BOUNDS: Final = {"s": LATENCIES, "By": SIZES}
 
 
+@set_module("orbit_net.telemetry")
 @dataclass(frozen=True, slots=True)
 class Instrument:
     """One metric. ``name`` and ``labels`` are as gRPC and OpenTelemetry write them, with dots.

@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 from math import isfinite
 from typing import Any, Final
 
-from orbit_net.checks import shown
-from orbit_net.json_text import write_json
-from orbit_net.log_filter import HIDDEN, without_secrets
+from orbit_net._base.log.filter import HIDDEN, without_secrets
+from orbit_net._base.strict_json import write_json
+from orbit_net._base.validation import shown
 
 __all__ = ["JsonFormatter"]
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Self
 
 import orbit_net
-from orbit_net.checks import whole
-from orbit_net.observe.call_record import CallObserver
-from orbit_net.observe.observation import observe_calls
+from orbit_net._base.observe.call_record import CallObserver
+from orbit_net._base.observe.observation import observe_calls
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import whole
 from orbit_net.telemetry.call_metrics import ATTEMPT, ATTEMPTS, CALL, CALLS, SERVICE
 from orbit_net.telemetry.call_names import CallNames
 from orbit_net.telemetry.cells import Cells
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
 
     from opentelemetry.metrics import Counter, Histogram, Meter, MeterProvider
 
-    from orbit_net.observe.call_record import AttemptRecord, CallRecord
-    from orbit_net.observe.observation import CallObservation
+    from orbit_net._base.observe.call_record import AttemptRecord, CallRecord
+    from orbit_net._base.observe.observation import CallObservation
     from orbit_net.telemetry.cells import Labels
     from orbit_net.telemetry.instruments import Instrument
 
@@ -65,6 +66,7 @@ class _Made(_Recorder):
         self._calls.record(call.seconds, {**self.attributes, "grpc.status": call.status.name})
 
 
+@set_module("orbit_net.telemetry.opentelemetry")
 class Measurements:
     """Records calls and attempts with ``meter_provider`` while it is open, as gRPC's other libraries do.
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
-from orbit_net.checks import whole
-from orbit_net.fork import reset_in_child
+from orbit_net._base.fork import reset_in_child
+from orbit_net._base.observe.observation import observe_calls
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import whole
 from orbit_net.observe import TransactionPhase, observe
-from orbit_net.observe.observation import observe_calls
 from orbit_net.telemetry import (
     actor_metrics,
     balancing_metrics,
@@ -25,7 +26,7 @@ from orbit_net.telemetry.transaction_metrics import TransactionMetrics
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from orbit_net.observe.observation import CallObservation, Observation
+    from orbit_net._base.observe.observation import CallObservation, Observation
     from orbit_net.telemetry.cells import Family
     from orbit_net.telemetry.instruments import Instrument
 
@@ -43,6 +44,7 @@ INSTRUMENTS: Final[tuple[Instrument, ...]] = (*call_metrics.INSTRUMENTS, *_RARE)
 """All that there are."""
 
 
+@set_module("orbit_net.telemetry")
 class Metrics:
     """Counts what happens in this process while it is open, for :mod:`orbit_net.telemetry.prometheus` and others.
 

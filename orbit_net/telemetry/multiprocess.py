@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from prometheus_client import values
 from prometheus_client.utils import floatToGoString
 
+from orbit_net._base.observe.histogram import Histogram
+from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
-from orbit_net.observe.histogram import Histogram
 from orbit_net.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ _writing: Final = RLock()
 _open: Final[set[MultiprocessExporter]] = set()
 
 
+@set_module("orbit_net.telemetry.prometheus")
 class MultiprocessExporter:
     """Writes the metrics of this process to ``PROMETHEUS_MULTIPROC_DIR``, for prefork servers such as gunicorn.
 

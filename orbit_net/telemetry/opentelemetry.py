@@ -1,6 +1,6 @@
 """Traces and metrics by OpenTelemetry: with the extra ``otel``, which is its API alone. The SDK is the program's."""
 
-from orbit_net.extras import install_command
+from orbit_net._base.extras import install_command
 
 try:
     from orbit_net.telemetry.measurements import Measurements

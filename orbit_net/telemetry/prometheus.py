@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from anyio.lowlevel import checkpoint
 
-from orbit_net.extras import install_command
+from orbit_net._base.extras import install_command
 
 try:
     from prometheus_client import REGISTRY, generate_latest
@@ -23,8 +23,8 @@ except ModuleNotFoundError as error:
     text = f"{error.name} is missing: {install_command('prometheus')}"
     raise ModuleNotFoundError(text, name=error.name) from None
 
-from orbit_net.observe.histogram import Histogram
-from orbit_net.privacy import DIRECTORY
+from orbit_net._base.observe.histogram import Histogram
+from orbit_net._base.permissions import DIRECTORY
 from orbit_net.telemetry.http_page import HttpPage
 from orbit_net.telemetry.metrics import INSTRUMENTS, Metrics
 from orbit_net.telemetry.multiprocess import MultiprocessExporter

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from orbit_net.observe.histogram import Histogram
+from orbit_net._base.observe.histogram import Histogram
 from orbit_net.telemetry.cells import COUNTING, Cells, Tally
 
 if TYPE_CHECKING:

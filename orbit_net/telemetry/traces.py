@@ -9,8 +9,9 @@ from opentelemetry.propagate import get_global_textmap
 from opentelemetry.trace import SpanKind, StatusCode, get_tracer, set_span_in_context
 
 import orbit_net
-from orbit_net.observe.call_record import CallObserver
-from orbit_net.observe.observation import observe_calls
+from orbit_net._base.observe.call_record import CallObserver
+from orbit_net._base.observe.observation import observe_calls
+from orbit_net._base.public import set_module
 from orbit_net.status import Status
 from orbit_net.telemetry.invocation_traces import InvocationTraces
 from orbit_net.telemetry.raft_traces import RaftTraces
@@ -22,9 +23,9 @@ if TYPE_CHECKING:
     from opentelemetry.propagators.textmap import TextMapPropagator
     from opentelemetry.trace import Span, TracerProvider
 
-    from orbit_net.observe.call_record import AttemptRecord, CallRecord
-    from orbit_net.observe.calls import Side
-    from orbit_net.observe.observation import CallObservation, Observation
+    from orbit_net._base.observe.call_record import AttemptRecord, CallRecord
+    from orbit_net._base.observe.calls import Side
+    from orbit_net._base.observe.observation import CallObservation, Observation
 
 __all__ = ["Traces"]
 
@@ -104,6 +105,7 @@ class _Traced(CallObserver):
         self._attempts.clear()
 
 
+@set_module("orbit_net.telemetry.opentelemetry")
 class Traces:
     """Records each call of this process as spans while it is open, in the program's own ``tracer_provider``.
 

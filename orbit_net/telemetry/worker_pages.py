@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.aio.gather import together
+from orbit_net._rpc.transport.loss import LOST
+from orbit_net._rpc.transport.socket import close_stream
 from orbit_net.errors import ConnectError
 from orbit_net.net import UnixAddress, connect
-from orbit_net.net.loss import LOST
-from orbit_net.net.socket import close_stream
-from orbit_net.together import together
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

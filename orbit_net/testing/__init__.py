@@ -5,7 +5,7 @@ Each name is loaded when it is asked for: pytest loads this package for its fixt
 
 from typing import TYPE_CHECKING
 
-from orbit_net.late_names import late_names
+from orbit_net._base.lazy import late_names
 
 if TYPE_CHECKING:
     from orbit_net.testing.channel import ChannelFor

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import anyio
 
+from orbit_net._base.aio.lifecycle import close_in_turn, opening
+from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.public import set_module
 from orbit_net.client import Channel
-from orbit_net.openable import close_in_turn, opening
 from orbit_net.server import Server
-from orbit_net.tasks import Openable, TaskOwner
 from orbit_net.testing.memory import MemoryConnector
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ _CLOSE_GRACE: Final = 2.0
 """Seconds that leaving waits for handlers and last frames; only a stream that stands still needs them."""
 
 
+@set_module("orbit_net.testing")
 class ChannelFor(Openable):
     """``async with`` gives a :class:`~orbit_net.client.Channel` to a server of ``services``, over memory.
 

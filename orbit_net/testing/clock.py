@@ -9,10 +9,11 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net.checks import duration
+from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.observe.topics import stopwatch
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import duration
 from orbit_net.errors import ConfigurationError
-from orbit_net.event_loop import running_loop
-from orbit_net.observe.topics import stopwatch
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -24,6 +25,7 @@ _GRAIN: Final = 2.0**-20
 """Seconds of which the first instant of virtual time is a multiple: up to 2**33 s a float has all of its bits."""
 
 
+@set_module("orbit_net.testing")
 class VirtualClock:
     """A clock that stands still: call it for the time, in seconds.
 

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from anyio.abc import ByteStream
 
-from orbit_net.checks import Seconds, settle
-from orbit_net.checks import seconds as a_time
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import Seconds, settle
+from orbit_net._base.validation import seconds as a_time
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ __all__ = ["Break", "End", "Fault", "FaultyStream", "Pause"]
 _CHUNK: Final = 65_536
 
 
+@set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Fault:
     """What happens when ``at`` bytes have passed in one direction and more are to follow."""
@@ -39,6 +41,7 @@ class Fault:
         raise NotImplementedError
 
 
+@set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Break(Fault):
     """The connection is lost: the stream is closed and :class:`anyio.BrokenResourceError` raised.
@@ -52,6 +55,7 @@ class Break(Fault):
         raise anyio.BrokenResourceError
 
 
+@set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class End(Fault):
     """The other side has closed in good order: what is received ends with :class:`anyio.EndOfStream`.
@@ -64,6 +68,7 @@ class End(Fault):
         raise anyio.EndOfStream
 
 
+@set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Pause(Fault):
     """Nothing passes for ``seconds`` (those of the event loop), or until the event ``until`` is set."""
@@ -83,6 +88,7 @@ class Pause(Fault):
             await anyio.sleep(self.seconds)
 
 
+@set_module("orbit_net.testing")
 class FaultyStream(ByteStream):
     """``stream`` with faults: in what is sent through it, and in what is received.
 

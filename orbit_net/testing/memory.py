@@ -9,6 +9,7 @@ import anyio
 from anyio.streams.buffered import BufferedByteReceiveStream
 from anyio.streams.stapled import StapledByteStream
 
+from orbit_net._base.public import set_module
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net.tasks import Tasks
+    from orbit_net._base.aio.tasks import Tasks
 
 __all__ = ["MemoryConnector", "MemoryNetwork", "memory_pair"]
 
@@ -36,6 +37,7 @@ def memory_pair(capacity: int = 16) -> tuple[ByteStream, ByteStream]:
     )
 
 
+@set_module("orbit_net.testing")
 class MemoryConnector:
     """A connector for a :class:`~orbit_net.client.Channel`: hands the other end of each new stream to ``accept``.
 
@@ -78,6 +80,7 @@ class MemoryConnector:
         return f"<MemoryConnector {self.connects} connects>"
 
 
+@set_module("orbit_net.testing")
 class MemoryNetwork:
     """Servers by their targets, in memory. What they accept runs in ``tasks``.
 

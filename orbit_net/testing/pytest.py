@@ -23,8 +23,8 @@ from orbit_net import testing
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 
+    from orbit_net._base.aio.tasks import Openable
     from orbit_net.client import Channel
-    from orbit_net.tasks import Openable
 
     Opener = Callable[[Openable], Awaitable[Any]]
 
@@ -128,7 +128,7 @@ async def _open_in_this_loop(test: pytest.Item, life: Openable) -> Any:
     What is added to a test while it runs is ended first; so the loop is still there, and so are the fixtures that were
     set up before, but not those that use this one.
     """
-    from orbit_net.event_loop import running_loop  # noqa: PLC0415 - see above
+    from orbit_net._base.aio.backend import running_loop  # noqa: PLC0415 - see above
 
     loop = running_loop()
     if not hasattr(loop, "run_until_complete"):

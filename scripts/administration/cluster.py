@@ -18,8 +18,9 @@ from typing import Any, Final, Self
 import anyio
 from clusters.processes import Processes
 
-from orbit_net.cli import invoke, main
-from orbit_net.cli.connection import ConnectionOptions
+from orbit_net._tools.cli import invoke
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, Invocation, key_of

@@ -15,8 +15,8 @@ from typing import Any
 import anyio
 from grpclib.const import Cardinality, Handler
 
+from orbit_net._rpc.client.settings import ChannelSettings
 from orbit_net.client import Channel, RoundRobin
-from orbit_net.client.settings import ChannelSettings
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, ServerStream
 
 from .peers.orbit import Echo, EchoStub, Raw

@@ -14,12 +14,12 @@ from rich.live import Live
 from rich.rule import Rule
 from rich.text import Text
 
-from orbit_net.cli.cluster import Census, Screen
-from orbit_net.cli.cluster.cluster_screen import cluster_screen
-from orbit_net.cli.cluster.overview import overview
-from orbit_net.cli.cluster.picture import Picture, heading_line, table_lines
-from orbit_net.cli.cluster.table import Cell
-from orbit_net.cli.cluster.watch import ClusterWatch
+from orbit_net._tools.cli.cluster import Census, Screen
+from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
+from orbit_net._tools.cli.cluster.overview import overview
+from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
+from orbit_net._tools.cli.cluster.table import Cell
+from orbit_net._tools.cli.cluster.watch import ClusterWatch
 
 from .nodes import new_channel
 from .portrait import draw

@@ -9,9 +9,9 @@ from typing import Final
 
 from rich.console import Console
 
-from orbit_net.cli.cluster import Screen
-from orbit_net.cli.cluster.picture import Picture
-from orbit_net.cli.cluster.view import KEYS
+from orbit_net._tools.cli.cluster import Screen
+from orbit_net._tools.cli.cluster.picture import Picture
+from orbit_net._tools.cli.cluster.view import KEYS
 
 _WIDTH: Final = 118
 _HEIGHT: Final = 27

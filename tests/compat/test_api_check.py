@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from orbit_net import client, errors, net, orbit_rs
-from orbit_net.cli import command_group
-from orbit_net.cli.application import COMMANDS
-from orbit_net.deprecation import RenamedMember, renamed_keywords, renamed_names
-from orbit_net.node import keys, sources
+from orbit_net._base.deprecation import RenamedMember, renamed_keywords, renamed_names
+from orbit_net._cluster.node import keys, sources
+from orbit_net._tools.cli import command_group
+from orbit_net._tools.cli.application import COMMANDS
 from support.api_check import apply_exemptions, find_breaks, read_lines
 from support.api_surface import python_lines
 
@@ -46,7 +46,7 @@ def test_name_dropped_from_all_is_reported(monkeypatch):
 
 def test_deprecated_aliases_pass(monkeypatch):
     monkeypatch.setattr(client.BackoffPolicy, "jitter", RenamedMember("spread"))
-    aliases = renamed_names("orbit_net.client", {"BackoffPolicy": f"{client.BackoffPolicy.__module__}.BackoffPolicy"})
+    aliases = renamed_names("orbit_net.client", {"BackoffPolicy": "orbit_net._rpc.client.backoff.BackoffPolicy"})
     monkeypatch.delattr(client, "BackoffPolicy")
     monkeypatch.setattr(client, "__getattr__", aliases, raising=False)
     assert breaks_of("orbit_net.client:BackoffPolicy") == []

@@ -12,8 +12,11 @@ import pytest
 from grpclib.events import RecvInitialMetadata, RecvMessage, RecvTrailingMetadata, SendMessage, SendRequest, listen
 from grpclib.metadata import Deadline
 
+import orbit_net._rpc.http2
 import orbit_net.net
-import orbit_net.wire
+from orbit_net._base.aio.user_errors import is_cancelled
+from orbit_net._cluster.transactions.core.records import Decided
+from orbit_net._rpc.client.response import Outcome
 from orbit_net.cli import main
 from orbit_net.client import (
     BreakerPolicy,
@@ -29,9 +32,7 @@ from orbit_net.client import (
     TlsConfig,
     TransportConfig,
 )
-from orbit_net.client.response import Outcome
 from orbit_net.compiler.reserved_names import METHODS
-from orbit_net.containment import is_cancelled
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.messaging import ActorServer, Link, LinkSettings
@@ -77,7 +78,6 @@ from orbit_net.transactions import (
     TransactionNode,
     TransactionOperation,
 )
-from orbit_net.transactions.core.records import Decided
 from support.echo import Echo, EchoStub, RawCodec
 
 pytestmark = pytest.mark.anyio
@@ -573,7 +573,7 @@ def test_moved_module_level_names_are_the_current_objects():
     """Names that are loaded late are still found."""
     with deprecated():
         assert orbit_net.net.is_cancelled is is_cancelled
-        assert orbit_net.wire.Traffic is orbit_net.wire.Counters
+        assert orbit_net._rpc.http2.Traffic is orbit_net._rpc.http2.Counters
     assert orbit_net.net.Credentials.__name__ == "Credentials"
 
 

@@ -12,16 +12,17 @@ from dataclasses import astuple
 import anyio
 import pytest
 
+from orbit_net._cluster.keyspace.backup import with_checksum
+from orbit_net._cluster.node.homes.backup import BackupWriter, _parts, read_any_backup
+from orbit_net._cluster.node.homes.recovery import restore
+from orbit_net._cluster.node.homes.store import RecordStore
+from orbit_net._cluster.transactions.core.records import Decided, Failed, Voted
+from orbit_net._cluster.wal import RecordLog
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.disk import RecordLog
 from orbit_net.keyspace import KeyspaceServer, read_backup
-from orbit_net.keyspace.backup import with_checksum
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.node import NodeConfig
-from orbit_net.node.homes.backup import BackupWriter, _parts, read_any_backup
-from orbit_net.node.homes.recovery import restore
-from orbit_net.node.homes.store import RecordStore
 from orbit_net.proto.etcdserverpb import LeaseTimeToLiveRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
 from orbit_net.raft import (
@@ -38,7 +39,6 @@ from orbit_net.raft import (
 )
 from orbit_net.server import Server
 from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
-from orbit_net.transactions.core.records import Decided, Failed, Voted
 from support import bank_node, stored_logs
 from support.patience import HANG
 from support.settle import until

@@ -140,7 +140,7 @@ def test_extensions_are_unknown_fields(generated: Generated) -> None:
 def test_closed_enums(generated: Generated, package: str, count: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """A number without a name is an unknown field: single, in a oneof, repeated and packed; both decoders do so."""
     if count:
-        monkeypatch.setattr("orbit_net.codec.functions._SMALL", 0)
+        monkeypatch.setattr("orbit_net._rpc.codec.functions._SMALL", 0)
     module, google = generated.module(package), generated.theirs(f"{package}.M")
     codec = Codec()
     for data in (

@@ -12,8 +12,8 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from grpclib.metadata import Deadline
 
+from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net.client import Channel, ConnectionPool
-from orbit_net.client import betterproto_compat as compat
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.testing import ChannelFor
@@ -724,7 +724,7 @@ async def test_on_a_pool(relay):
 @pytest.mark.parametrize("refused", [False, True])
 async def test_answer_before_the_end_of_the_requests(relay, kind, refused, count_tasks, monkeypatch):
     """A client-streaming call ends with its response whatever its iterator does, and the iterator is closed."""
-    monkeypatch.setattr("orbit_net.client.request_sender._GRACE", HANG)
+    monkeypatch.setattr("orbit_net._rpc.client.request_sender._GRACE", HANG)
     closed = []
 
     class Relay(service(relay)):

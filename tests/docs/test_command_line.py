@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from orbit_net._tools.cli.application import COMMANDS
 from orbit_net.cli import main
-from orbit_net.cli.application import COMMANDS
 from support.etcd_server import free_ports
 from support.patience import HANG
 

@@ -15,11 +15,11 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net._cluster.node.readiness import LIVENESS, READINESS
 from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.net import parse_target
 from orbit_net.node import NodeConfig
-from orbit_net.node.readiness import LIVENESS, READINESS
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from support.etcd_server import free_ports
@@ -83,7 +83,7 @@ def test_what_the_image_is_made_of():
     for name in (name for names in copied for name in names):
         assert (ROOT / name).exists(), name
         assert is_sent(Path(name)), name
-    assert is_sent(Path("orbit_net/cli/health.py"))
+    assert is_sent(Path("orbit_net/_tools/cli/health.py"))
     assert not any(is_sent(Path(name)) for name in (".git", "tests/conftest.py", "orbit_net/cli/__pycache__/a.pyc"))
 
     [installed] = re.findall(r"pip .* install .* \. (.*)", "\n".join(text for _, text in instructions()))

@@ -8,7 +8,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-import orbit_net.client.pool.connection_pool as pool_module
+import orbit_net._rpc.client.pool.connection_pool as pool_module
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.errors import NetworkError
 from orbit_net.model import NodeId
@@ -133,7 +133,7 @@ async def test_the_events(caplog, monkeypatch):
     """Each of the table is logged where, as what and with the fields that it says; and none of them is left out."""
     assert EVENTS
     caplog.set_level(logging.DEBUG)
-    monkeypatch.setattr("orbit_net.log_gate.PASSING", 0.0)
+    monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.0)
     await connections(caplog)
     with monkeypatch.context() as patch:
         await cleanup(caplog, patch)

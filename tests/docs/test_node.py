@@ -6,9 +6,9 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net._cluster.node.application import new_node
+from orbit_net._cluster.node.keys import KEYS, REQUIRED
 from orbit_net.node import NodeConfig
-from orbit_net.node.application import new_node
-from orbit_net.node.keys import KEYS, REQUIRED
 from support.patience import HANG
 
 pytestmark = pytest.mark.once

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import orbit_net.observe
+from orbit_net._base.observe.topics import Topics
 from orbit_net.observe import Occurrence
-from orbit_net.observe.topics import Topics
-from support.architecture import ROLE
 
 pytestmark = pytest.mark.once
 
+ROLE = re.compile(r":\w+:`~?([^`]*)`|``([^`]*)``")
 PAGE = Path(__file__).parents[2] / "docs" / "observability.md"
 TABLE = re.compile(r"(?<=<!-- the events -->\n).*?(?=<!-- the end of the events -->)", re.DOTALL)
 FAMILIES = ("calls", "connections", "actors", "transactions", "raft", "directory")
@@ -23,9 +23,9 @@ FAMILIES = ("calls", "connections", "actors", "transactions", "raft", "directory
 def events():
     """Yield the classes of each family, in the order in which they are defined."""
     for family in FAMILIES:
-        module = importlib.import_module(f"orbit_net.observe.{family}")
+        module = importlib.import_module(f"orbit_net._base.observe.{family}")
         for kind in vars(module).values():
-            if isinstance(kind, type) and kind.__module__ == module.__name__ and issubclass(kind, Occurrence):
+            if isinstance(kind, type) and issubclass(kind, Occurrence) and kind is not Occurrence:
                 yield family, kind
 
 

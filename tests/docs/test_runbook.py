@@ -11,12 +11,12 @@ from administration.cluster import Cluster, CommandFailed
 from administration.ledger import Ledger, accounts_on
 from administration.random_run import resolve_in_doubt
 
+from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net.client import Channel
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.transactions import Prepare, TransactionId, TransactionOperation
-from orbit_net.transactions.convert import TransactionMessageConverter
 from support.patience import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]

@@ -6,11 +6,11 @@ import grpc
 import pytest
 from grpclib.const import Status
 
+from orbit_net._rpc.http2 import compression
+from orbit_net._rpc.http2.deframer import CompressedMessage
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.server import ServerSettings, current_call
-from orbit_net.wire import compression
-from orbit_net.wire.deframer import CompressedMessage
 from support.echo import Echo
 from support.grpcio_peer import GrpcioEcho, in_thread, our_client, our_server
 

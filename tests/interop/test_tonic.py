@@ -6,6 +6,7 @@ import anyio
 import pytest
 from grpclib.const import Status
 
+from orbit_net._rpc.http2 import ServerKeepaliveSettings
 from orbit_net.client import Channel
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
 from orbit_net.messaging import OrbitConnectionService
@@ -21,7 +22,6 @@ from orbit_net.proto.orbit.shared import (
 )
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.server import Server, ServerSettings
-from orbit_net.wire import ServerKeepaliveSettings
 from tonic_peer import missing, tonic, tonic_server, tonic_with_connections
 
 pytestmark = [pytest.mark.anyio, pytest.mark.skipif(bool(missing()), reason=str(missing()))]

@@ -10,7 +10,7 @@ from functools import cache
 from importlib import import_module
 from inspect import Parameter
 
-from orbit_net import deprecation
+from orbit_net._base import deprecation
 from orbit_net.node import ConfigurationMistakes, NodeConfig
 from support.api_surface import (
     CALLABLE_KINDS,
@@ -145,7 +145,7 @@ def _accepts_old_calls(old, current, renamed):
 
 
 def _renamed_keywords(value):
-    """Return the old and current keywords that :func:`orbit_net.deprecation.renamed_keywords` was given."""
+    """Return the old and current keywords that :func:`orbit_net._base.deprecation.renamed_keywords` was given."""
     function, renamed = value.__init__ if inspect.isclass(value) else value, {}
     while hasattr(function, "__wrapped__"):
         if getattr(function, "__globals__", None) is vars(deprecation):

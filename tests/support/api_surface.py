@@ -203,6 +203,6 @@ def flags_in(text):
 
 def config_lines():
     """Return the lines about the keys of a node's configuration."""
-    from orbit_net.node.keys import KEYS
+    from orbit_net._cluster.node.keys import KEYS
 
     return [f"config\t{key.name}\t{key.variable}" for key in KEYS.values()]

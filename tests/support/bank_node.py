@@ -1,4 +1,4 @@
-"""What the nodes of ``tests/node/test_processes.py`` run: ``orbit-net serve support.bank_node:new_node``."""
+"""What the nodes of ``tests/cluster/node/test_processes.py`` run: ``orbit-net serve support.bank_node:new_node``."""
 
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, key_of

@@ -2,8 +2,8 @@
 
 from anyio.abc import ByteStream
 
+from orbit_net._base.aio.tasks import Signal
 from orbit_net.errors import ConnectError
-from orbit_net.tasks import Signal
 
 __all__ = ["Cable"]
 

@@ -1,6 +1,6 @@
 """What metrics have counted, in a form that a test can write down."""
 
-from orbit_net.observe.histogram import Histogram
+from orbit_net._base.observe.histogram import Histogram
 
 __all__ = ["counted"]
 

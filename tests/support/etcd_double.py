@@ -11,7 +11,8 @@ from copy import deepcopy
 
 import anyio
 
-from orbit_net.alarm import Alarm
+from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.aio.timer import Alarm
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantResponse,
     LeaseKeepAliveResponse,
@@ -21,7 +22,6 @@ from orbit_net.proto.etcdserverpb import (
 )
 from orbit_net.proto.etcdserverpb.services import KvBase, LeaseBase, WatchBase
 from orbit_net.server import Server
-from orbit_net.tasks import Openable, Signal, TaskOwner
 from support.etcd_store import EtcdStore
 
 

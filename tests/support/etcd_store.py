@@ -1,6 +1,7 @@
 """What an etcd holds: keys with revisions, leases, and the history that watches read. Pure: the time is an argument.
 
-It says and refuses what etcd 3.4 does, in its words; ``tests/directory/test_etcd_double.py`` puts the same questions to
+It says and refuses what etcd 3.4 does, in its words; ``tests/cluster/directory/test_etcd_double.py`` puts the same
+questions to
 both. What the directory does not use is left out: users, sorting, limits.
 """
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from orbit_net.codec.fields import fields_of
+from orbit_net._rpc.codec.fields import fields_of
 
 __all__ = ["messages", "mutations"]
 

@@ -14,8 +14,8 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 
+from orbit_net._rpc.codec.fields import fields_of
 from orbit_net.codec import Codec
-from orbit_net.codec.fields import fields_of
 from orbit_net.compiler import compile_protos, write
 from orbit_net.compiler.frontend import read_protos
 from orbit_net.compiler.inputs import find_inputs

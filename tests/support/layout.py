@@ -1,4 +1,4 @@
-"""What the tests of the package's shape read: its layers, its modules, and who imports whom."""
+"""The modules of the package, and what each imports."""
 
 import ast
 from functools import cache, wraps
@@ -10,85 +10,11 @@ import orbit_net
 ROOT = Path(orbit_net.__file__).parent
 MODULES = sorted(ROOT.rglob("*.py"))
 
-RANKS = {
-    "containment": 0,
-    "context": 0,
-    "deprecation": 0,
-    "event_loop": 0,
-    "extras": 0,
-    "fork": 0,
-    "json_text": 0,
-    "late_names": 0,
-    "log_gate": 0,
-    "printable": 0,
-    "privacy": 0,
-    "read_only": 0,
-    "recent": 0,
-    "status": 0.1,
-    "together": 0.1,
-    "errors": 0.2,
-    "log_filter": 0.2,
-    "openable": 0.3,
-    # The root puts the filter before the logs.
-    "": 0.5,
-    "alarm": 0.6,
-    # Whatever has something to tell stands above it.
-    "observe": 0.6,
-    "tasks": 0.5,
-    # What settings are checked by: above the errors that it raises, below everything that has settings.
-    "checks": 0.5,
-    "disk": 0.5,
-    "codec": 1,
-    "interceptor": 1,
-    "wire": 1,
-    # Generated messages inherit from `message`, whose methods call the codec.
-    "message": 1.1,
-    "proto": 1.2,
-    "model": 1.3,
-    "details": 2,
-    "net": 2,
-    "client": 3,
-    "server": 3,
-    "sync": 3.2,
-    # The stubs and bases that are generated beside the messages stand on both sides, and below what uses them.
-    "services": 3.5,
-    # What messaging and transactions ask alike.
-    "directory": 3.7,
-    "security": 3.7,
-    "benchmark": 4,
-    "channelz": 4,
-    "frameworks": 4,
-    "health": 4,
-    "interceptors": 4,
-    "load": 4,
-    "messaging": 4,
-    "raft": 4,
-    "reflection": 4,
-    "transactions": 4,
-    "keyspace": 4.5,
-    "orbit_rs": 5,
-    "telemetry": 5,
-    "testing": 5,
-    "grpclib": 5.5,
-    "compiler": 6,
-    "node": 6.5,
-    "cli": 7,
-}
-"""The layers: imports point only down this list, and what has one rank knows of each other at most for types."""
-
 
 def name_of(path):
     """Return the dotted name of a module."""
     parts = path.relative_to(ROOT.parent).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-
-
-def component(name):
-    """Return which entry of ``RANKS`` a module of orbit_net belongs to."""
-    parts = name.split(".")[1:]
-    if parts[:1] == ["proto"] and parts[-1] in ("services", "services_sync"):
-        return "services"
-    return parts[0] if parts else ""
 
 
 def is_generated(path):
@@ -106,7 +32,7 @@ def tree_of(path):
 
 
 def imports_of(path):
-    """Yield ``(module, only_for_types)`` for every import of a module, wherever in its text it stands."""
+    """Yield the modules that a module imports at run time, in functions too."""
     tree = tree_of(path)
     for_types = {
         id(node)
@@ -121,8 +47,8 @@ def imports_of(path):
             names = _names_from(path, node)
         else:
             continue
-        for name in names:
-            yield name, id(node) in for_types
+        if id(node) not in for_types:
+            yield from names
 
 
 def _names_from(path, node):
@@ -141,8 +67,8 @@ def _is_module(name):
     return path.with_suffix(".py").exists() or (path / "__init__.py").exists()
 
 
-def circles(graph):
-    """Return the circles of a graph, each as the sorted names that reach each other; ``graph`` maps names to names."""
+def cycles(graph):
+    """Return the cycles of a graph, each as the sorted names that reach each other; ``graph`` maps names to names."""
     reached = {name: _reached(name, graph) for name in graph}
     found = {
         tuple(sorted(to for to in reached[name] if name in reached[to])) for name in graph if name in reached[name]

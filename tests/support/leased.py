@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 import anyio
 
+from orbit_net._cluster.directory.etcd import membership, ownership
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
-from orbit_net.directory.etcd import membership, ownership
 from orbit_net.errors import OrbitError
 from orbit_net.messaging import ActorNode, LinkSettings, current_invocation
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

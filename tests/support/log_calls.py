@@ -77,7 +77,7 @@ def _levels(expression, values):
     known = values.get(ast.unparse(expression), [expression])
     nodes = [node for value in known for node in ast.walk(value)]
     names = {node.attr for node in nodes if isinstance(node, ast.Attribute) and node.attr in _LEVELS}
-    # One line a minute, and DEBUG for what comes between (orbit_net/log_gate.py).
+    # One line a minute, and DEBUG for what comes between (orbit_net/_base/log/rate_limit.py).
     gates = [node for node in nodes if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "level"]
     if any("logging." not in ast.unparse(gate) for gate in gates):
         names.add("WARNING")

@@ -5,6 +5,7 @@ from itertools import count
 
 from anyio.abc import ByteStream, SocketAttribute
 
+from orbit_net._rpc.http2.deframer import CompressedMessage
 from orbit_net.client import Channel
 from orbit_net.codec import Codec
 from orbit_net.proto.orbit.shared import (
@@ -17,7 +18,6 @@ from orbit_net.proto.orbit.shared import (
     NodeIdProto,
 )
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
-from orbit_net.wire.deframer import CompressedMessage
 
 MIB = 1_048_576
 SECRET = "what the nodes of this cluster know"

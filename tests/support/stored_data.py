@@ -4,7 +4,7 @@ import tarfile
 from contextlib import closing
 from pathlib import Path
 
-from orbit_net.disk.files import CustomSyncFiles
+from orbit_net._cluster.wal.files import CustomSyncFiles
 from orbit_net.raft import DurableStorage
 from orbit_net.transactions import DiskLog, DiskVoteLog
 

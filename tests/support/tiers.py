@@ -21,9 +21,9 @@ import pytest
 from support.chance import SEED
 
 TESTS = Path(__file__).parents[1]
-SLOW_FOLDERS = {"chaos", "interop"}
+SLOW_FOLDERS = ("interop/", "system/chaos/")
 """Folders that the quick tier does not even import."""
-ALL_LOOPS = {"lives", "net", "tasks", "testing"}
+ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
@@ -36,7 +36,7 @@ def pytest_addoption(parser):
 
 
 def pytest_ignore_collect(collection_path, config):
-    return (config.getoption("tier") == "quick" and _folder(collection_path) in SLOW_FOLDERS) or None
+    return (config.getoption("tier") == "quick" and _is_in(collection_path, SLOW_FOLDERS)) or None
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m and -k, which must not change the sample
@@ -59,14 +59,14 @@ def quick_cases(items):
     tests = defaultdict(list)
     for item in items:
         marked = item.get_closest_marker("slow") or item.get_closest_marker("stress")
-        if not marked and _folder(item.path) not in SLOW_FOLDERS:
+        if not marked and not _is_in(item.path, SLOW_FOLDERS):
             tests[item.nodeid.partition("[")[0]].append(item)
     return {item for cases in tests.values() for item in _sample(cases)}
 
 
 def _sample(cases):
     """Yield each case of one test that adds something to those before it, in a shuffled order."""
-    all_loops, seen = _folder(cases[0].path) in ALL_LOOPS, set()
+    all_loops, seen = _is_in(cases[0].path, ALL_LOOPS), set()
     for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
         parameters = case.callspec.params if hasattr(case, "callspec") else {}
         values = [(name, id(value)) for name, value in parameters.items() if all_loops or name != LOOP]
@@ -80,5 +80,5 @@ def _shuffled(name):
     return blake2b(f"{SEED} {name}".encode()).digest()
 
 
-def _folder(path):
-    return path.relative_to(TESTS).parts[0] if TESTS in path.parents else None
+def _is_in(path, folders):
+    return TESTS in path.parents and f"{path.relative_to(TESTS).as_posix()}/".startswith(folders)

@@ -6,7 +6,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from orbit_net.observe.topics import observed
+from orbit_net._base.observe.topics import observed
 from orbit_net.telemetry.opentelemetry import Traces
 
 __all__ = ["named", "parents", "recorded"]

@@ -25,7 +25,7 @@ class Victim:
     """A server process, and the means to look at it from outside."""
 
     def __init__(self, backend, *limit):
-        command = [sys.executable, str(TESTS / "chaos" / "echo_victim.py"), backend, *limit]
+        command = [sys.executable, str(TESTS / "system/chaos" / "echo_victim.py"), backend, *limit]
         path = os.pathsep.join([str(TESTS), os.environ.get("PYTHONPATH", "")])
         self.process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env={**os.environ, "PYTHONPATH": path}

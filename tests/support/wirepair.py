@@ -1,7 +1,7 @@
-"""Two ends of :class:`orbit_net.wire.Connection` joined by a byte pipe, without any I/O."""
+"""Two ends of :class:`orbit_net._rpc.http2.Connection` joined by a byte pipe, without any I/O."""
 
-from orbit_net.wire import Connection, HeaderTemplate
-from orbit_net.wire.events import (
+from orbit_net._rpc.http2 import Connection, HeaderTemplate
+from orbit_net._rpc.http2.events import (
     HeadersReceived,
     MessagesReceived,
     StreamEnded,

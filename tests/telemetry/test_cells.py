@@ -1,6 +1,6 @@
 """Where numbers are kept, and how much that may become."""
 
-from orbit_net.observe.histogram import LATENCIES, SIZES, Histogram
+from orbit_net._base.observe.histogram import LATENCIES, SIZES, Histogram
 from orbit_net.telemetry.cells import Cells
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 

@@ -8,10 +8,10 @@ import pytest
 from opentelemetry import context, trace
 from opentelemetry.trace import StatusCode
 
+from orbit_net._cluster.transactions.core.records import Decided
 from orbit_net.errors import ConfigurationError, InvocationFailed, NotLeader, TransactionAborted, TransactionInDoubt
 from orbit_net.raft import UserCommand
 from orbit_net.transactions import MemoryLog, MemoryVoteLog
-from orbit_net.transactions.core.records import Decided
 from support.cluster import cluster, owned_by
 from support.raftmembers import running
 from support.settle import until

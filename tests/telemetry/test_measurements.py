@@ -4,9 +4,9 @@ import pytest
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
+from orbit_net._base.observe.histogram import LATENCIES, SIZES
+from orbit_net._base.observe.topics import observed
 from orbit_net.errors import RpcError
-from orbit_net.observe.histogram import LATENCIES, SIZES
-from orbit_net.observe.topics import observed
 from orbit_net.telemetry.opentelemetry import Measurements
 from support.echo import running
 

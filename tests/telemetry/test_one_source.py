@@ -6,10 +6,10 @@ from math import inf
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.observe.histogram import SIZES
 from orbit_net.channelz import ChannelzRegistry
 from orbit_net.client import ConnectionPool
 from orbit_net.errors import RpcError
-from orbit_net.observe.histogram import SIZES
 from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.telemetry import Metrics

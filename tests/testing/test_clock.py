@@ -8,11 +8,11 @@ from datetime import timedelta
 import anyio
 import pytest
 
+from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, KeepaliveSettings
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor, FaultyStream, Pause, VirtualClock, virtual_time
-from orbit_net.wire.keepalive import Keepalive, KeepaliveAction
 from support.echo import Echo, EchoStub, RawCodec
 
 pytestmark = pytest.mark.anyio

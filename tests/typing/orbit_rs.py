@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import assert_type
 
+from orbit_net._cluster.raft.done import Done
 from orbit_net.orbit_rs import (
     AddressableReference,
     AppendEntriesRequest,
@@ -25,7 +26,6 @@ from orbit_net.orbit_rs import (
     convert_message_to_proto,
 )
 from orbit_net.proto.orbit.transactions import TransactionMessageProto
-from orbit_net.raft.done import Done
 
 
 class EtcdNodeResolver:

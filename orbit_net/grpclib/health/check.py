@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net.checks import shown
-from orbit_net.containment import let_through
-from orbit_net.tasks import Signal
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.validation import shown
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -7,8 +7,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net import health
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
-from orbit_net.tasks import TaskOwner
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Mapping

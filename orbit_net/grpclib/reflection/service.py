@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Self
 
+from orbit_net._rpc.services.reflection.sources import files_of_pool, service_names
 from orbit_net.reflection import Reflection
-from orbit_net.reflection.sources import files_of_pool, service_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection

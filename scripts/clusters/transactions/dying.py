@@ -7,8 +7,8 @@ import signal
 from collections.abc import Sequence
 from typing import Any
 
+from orbit_net._cluster.transactions.core.records import Applied, Decided, Voted
 from orbit_net.transactions import DiskLog, DiskVoteLog
-from orbit_net.transactions.core.records import Applied, Decided, Voted
 
 MOMENTS = ("before the decision", "after the decision", "after the vote", "before the commit", "after the commit")
 """A coordinator with all votes, its decision not written, or written and not said; a participant whose yes is written

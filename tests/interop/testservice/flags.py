@@ -1,9 +1,9 @@
 """Which messages came compressed to our side. Users are not told; the compression cases ask."""
 
-from orbit_net.client import response_reader as receiving
+from orbit_net._rpc.client import response_reader as receiving
+from orbit_net._rpc.http2.compression import decompress
+from orbit_net._rpc.server import call
 from orbit_net.codec import Codec
-from orbit_net.server import call
-from orbit_net.wire.compression import decompress
 
 _MARK = "_came_compressed"
 

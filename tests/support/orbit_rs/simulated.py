@@ -6,6 +6,7 @@ from random import Random
 
 import anyio
 
+from orbit_net._cluster.raft.convert import append_response_from_proto, vote_response_from_proto
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import AppendEntriesResponseProto, VoteResponseProto
 from orbit_net.raft import (
@@ -18,7 +19,6 @@ from orbit_net.raft import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_net.raft.convert import append_response_from_proto, vote_response_from_proto
 from support.orbit_rs.raft import OrbitRsRaft
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.conversation import Conversation

@@ -22,7 +22,7 @@ class Pace:
 
 
 class VirtualDisk:
-    """The :class:`~orbit_net.disk.files.Files` of a host.
+    """The :class:`~orbit_net._cluster.wal.files.Files` of a host.
 
     An operation counts from the moment when it ends: a crash in the middle of several finds the first ones done. In a
     worker thread that time is the worker's, and a second thread has to wait for the first; the event loop pays for what

@@ -15,8 +15,8 @@ from anyio import from_thread, to_thread
 from anyio._backends._asyncio import CancelScope
 from anyio.lowlevel import checkpoint
 
-from orbit_net.containment import raised_by
-from orbit_net.raft.writer_thread import WriterThread
+from orbit_net._base.aio.user_errors import raised_by
+from orbit_net._cluster.raft.writer_thread import WriterThread
 
 __all__ = ["environment"]
 
@@ -108,7 +108,7 @@ def environment(world):
         mock.patch.object(os, "urandom", world.random.randbytes),
         mock.patch.object(random, "_urandom", world.random.randbytes),
         mock.patch.object(random.Random, "seed", seed),
-        mock.patch("orbit_net.client.channel._CHANCE", random.SystemRandom()),  # not that of support.chance
+        mock.patch("orbit_net._rpc.client.channel._CHANCE", random.SystemRandom()),  # not that of support.chance
         mock.patch.object(logger, "handlers", [_Log(world)]),
         mock.patch.object(logger, "propagate", new=False),
     ):

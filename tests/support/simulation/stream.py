@@ -7,7 +7,7 @@ from collections import deque
 import anyio
 from anyio.abc import ByteStream
 
-from orbit_net.tasks import Signal
+from orbit_net._base.aio.tasks import Signal
 
 __all__ = ["VirtualStream"]
 

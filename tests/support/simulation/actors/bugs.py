@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from orbit_net.directory.etcd import ownership
-from orbit_net.directory.etcd.membership import Membership
-from orbit_net.directory.etcd.ownership import Ownership
-from orbit_net.directory.etcd.resolver import EtcdNodeResolver
-from orbit_net.directory.incarnation import Incarnation
-from orbit_net.messaging import invoker
-from orbit_net.messaging.activation import Activation
-from orbit_net.messaging.actor_server import ActorServer
-from orbit_net.messaging.handover import Handover
-from orbit_net.messaging.in_flight import InFlight
-from orbit_net.messaging.introduction import Introduction
-from orbit_net.messaging.invocation_router import InvocationRouter
-from orbit_net.messaging.invoker import Invoker
-from orbit_net.messaging.link import Link
-from orbit_net.messaging.mailbox import Mailbox
-from orbit_net.messaging.session import Session
+from orbit_net._cluster.actors import invoker
+from orbit_net._cluster.actors.activation import Activation
+from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.handover import Handover
+from orbit_net._cluster.actors.in_flight import InFlight
+from orbit_net._cluster.actors.introduction import Introduction
+from orbit_net._cluster.actors.invocation_router import InvocationRouter
+from orbit_net._cluster.actors.invoker import Invoker
+from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.mailbox import Mailbox
+from orbit_net._cluster.actors.session import Session
+from orbit_net._cluster.directory.etcd import ownership
+from orbit_net._cluster.directory.etcd.membership import Membership
+from orbit_net._cluster.directory.etcd.ownership import Ownership
+from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
+from orbit_net._cluster.directory.incarnation import Incarnation
 from support.mutation import Bug
 
 __all__ = ["BUGS", "STATIC", "Bug"]

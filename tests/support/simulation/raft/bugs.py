@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from orbit_net.disk.record_log import RecordLog
-from orbit_net.disk.segment import Segment
-from orbit_net.raft import DurableStorage, Membership, RaftCore, RaftLog, consensus
-from orbit_net.raft.applier import Applier
-from orbit_net.raft.compactor import Compactor
-from orbit_net.raft.core import quorum
-from orbit_net.raft.core import raft as core
-from orbit_net.raft.core.electorate import Electorate
-from orbit_net.raft.core.kinship import Kinship
-from orbit_net.raft.core.progress import Progress
-from orbit_net.raft.core.read_only import Rounds
-from orbit_net.raft.core.replicator import Replicator
-from orbit_net.raft.driver import Driver
-from orbit_net.raft.recognition import Recognition
-from orbit_net.raft.storage_writer import StorageWriter
-from orbit_net.raft.waiters import Waiters
+from orbit_net._cluster.raft import consensus
+from orbit_net._cluster.raft.applier import Applier
+from orbit_net._cluster.raft.compactor import Compactor
+from orbit_net._cluster.raft.core import quorum
+from orbit_net._cluster.raft.core import raft as core
+from orbit_net._cluster.raft.core.electorate import Electorate
+from orbit_net._cluster.raft.core.kinship import Kinship
+from orbit_net._cluster.raft.core.progress import Progress
+from orbit_net._cluster.raft.core.read_only import Rounds
+from orbit_net._cluster.raft.core.replicator import Replicator
+from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.raft.recognition import Recognition
+from orbit_net._cluster.raft.storage_writer import StorageWriter
+from orbit_net._cluster.raft.waiters import Waiters
+from orbit_net._cluster.wal.record_log import RecordLog
+from orbit_net._cluster.wal.segment import Segment
+from orbit_net.raft import DurableStorage, Membership, RaftCore, RaftLog
 from support.mutation import Bug
 from support.simulation.raft.variant import (
     ABSENCES,

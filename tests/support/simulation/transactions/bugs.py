@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
-from orbit_net.disk import record_log as recovery
-from orbit_net.disk.record_log import RecordLog
-from orbit_net.disk.segment import Segment
+from orbit_net._cluster.transactions import exchange_service, service
+from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
+from orbit_net._cluster.transactions.core import participant
+from orbit_net._cluster.transactions.core.history import History
+from orbit_net._cluster.transactions.core.lock_table import LockTable
+from orbit_net._cluster.transactions.core.messages import Prepare
+from orbit_net._cluster.transactions.core.transaction import Transaction
+from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.disk import _DiskRecords
+from orbit_net._cluster.transactions.journal import Journal
+from orbit_net._cluster.transactions.posted_broadcast import NodeMessage, PostedBroadcast
+from orbit_net._cluster.transactions.waiter import Waiter
+from orbit_net._cluster.wal import record_log as recovery
+from orbit_net._cluster.wal.record_log import RecordLog
+from orbit_net._cluster.wal.segment import Segment
 from orbit_net.transactions import (
     CoordinatorCore,
     DiskLog,
@@ -13,20 +25,7 @@ from orbit_net.transactions import (
     MemoryVoteLog,
     ParticipantCore,
     TransactionCoordinator,
-    exchange_service,
-    service,
 )
-from orbit_net.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net.transactions.core import participant
-from orbit_net.transactions.core.history import History
-from orbit_net.transactions.core.lock_table import LockTable
-from orbit_net.transactions.core.messages import Prepare
-from orbit_net.transactions.core.transaction import Transaction
-from orbit_net.transactions.core_driver import CoreDriver
-from orbit_net.transactions.disk import _DiskRecords
-from orbit_net.transactions.journal import Journal
-from orbit_net.transactions.posted_broadcast import NodeMessage, PostedBroadcast
-from orbit_net.transactions.waiter import Waiter
 from support.mutation import Bug
 
 __all__ = ["BUGS", "Bug"]

@@ -8,6 +8,8 @@ from random import Random
 
 import anyio
 
+from orbit_net._cluster.transactions.convert import TransactionMessageConverter
+from orbit_net._cluster.transactions.gate import TransactionGate
 from orbit_net.errors import StorageDamaged
 from orbit_net.model import NodeId
 from orbit_net.transactions import (
@@ -18,8 +20,6 @@ from orbit_net.transactions import (
     TransactionCoordinator,
     TransactionService,
 )
-from orbit_net.transactions.convert import TransactionMessageConverter
-from orbit_net.transactions.gate import TransactionGate
 from support.simulation.broken import Broken
 from support.simulation.transactions.accounts import Account, account
 from support.simulation.transactions.calls import Calls

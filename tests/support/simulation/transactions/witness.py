@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from orbit_net.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
+from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
 from support.simulation.broken import Broken
 
 __all__ = ["DecisionWitness", "VoteWitness"]

@@ -1,0 +1,1 @@
+"""Utilities shared by the gRPC runtime and the cluster layer."""

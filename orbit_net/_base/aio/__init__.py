@@ -1,0 +1,1 @@
+"""Tasks, timers and resource lifecycles that work on asyncio and trio."""

@@ -1,0 +1,6 @@
+"""The remedy that error messages give for a missing optional dependency."""
+
+
+def install_command(extra: str) -> str:
+    """Return the command that installs an extra. It uses a path: the project is not on PyPI under its name."""
+    return f"pip install '/path/to/orbit_net[{extra}]'"

@@ -1,0 +1,1 @@
+"""Filtering, escaping and rate limiting of log records."""

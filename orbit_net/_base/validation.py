@@ -1,0 +1,210 @@
+"""What users give, checked where they give it; the text of an error says what was given and what is allowed.
+
+Seconds are a number or a :class:`~datetime.timedelta` everywhere. Settings keep them as a float, and a time that makes
+no sense (not a number, infinite where that is not allowed, True, text) raises :class:`ConfigurationError`. The timeout
+of a call may be anything that can be compared with the clock: zero and less are a deadline that has passed, infinity is
+none.
+"""
+
+from __future__ import annotations
+
+import math
+from datetime import timedelta
+from numbers import Real
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+from grpclib.metadata import Deadline
+
+from orbit_net._base.log.escape import printable, without_keys
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+Kind = TypeVar("Kind")
+
+Timeout: TypeAlias = float | timedelta | None
+"""The argument of a call that may take so long: seconds or a timedelta, or None for what holds without it."""
+
+_HUMAN: Final = "as a number or a timedelta"
+_LONGEST: Final = 100
+"""Characters that are shown of a value that is refused."""
+
+if TYPE_CHECKING:
+
+    class Seconds:
+        """The type of a field of settings: seconds or a timedelta may be given, and a float is read."""
+
+        def __get__(self, owner: object, kind: type | None = None) -> float: ...
+
+        def __set__(self, owner: Any, value: float | timedelta) -> None: ...
+
+    class OptionalSeconds:
+        """As :class:`Seconds`, or None."""
+
+        def __get__(self, owner: object, kind: type | None = None) -> float | None: ...
+
+        def __set__(self, owner: Any, value: float | timedelta | None) -> None: ...
+
+    class WholeSeconds:
+        """As :class:`Seconds`, of which an integer is read."""
+
+        def __get__(self, owner: object, kind: type | None = None) -> int: ...
+
+        def __set__(self, owner: Any, value: float | timedelta) -> None: ...
+
+    class SecondsRange:
+        """As :class:`Seconds`, for the least and the greatest of a range."""
+
+        def __get__(self, owner: object, kind: type | None = None) -> tuple[float, float]: ...
+
+        def __set__(self, owner: Any, value: tuple[float | timedelta, float | timedelta]) -> None: ...
+
+    def seconds(default: float) -> Seconds:
+        """Return the default of a field of that type."""
+
+    def optional_seconds(default: float | None) -> OptionalSeconds:
+        """Return the default of a field of that type."""
+
+    def whole_seconds(default: int) -> WholeSeconds:
+        """Return the default of a field of that type."""
+
+    def seconds_range(low: float, high: float) -> SecondsRange:
+        """Return the default of a field of that type."""
+
+else:
+    Seconds = WholeSeconds = float | timedelta
+    OptionalSeconds = float | timedelta | None
+    SecondsRange = tuple[float | timedelta, float | timedelta]
+
+    def seconds(default: float) -> float:
+        """Return the default of a field of that type."""
+        return default
+
+    optional_seconds = whole_seconds = seconds
+
+    def seconds_range(low: float, high: float) -> tuple[float, float]:
+        """Return the default of a field of that type."""
+        return low, high
+
+
+def shown(value: object, longest: int = 500) -> str:
+    """Return the repr of what a user has given or raised, printable, cut at ``longest`` characters. Never raises.
+
+    A ``__repr__`` may. While an exception is being contained that would be the next one, which nobody contains: a
+    resolver whose error makes its text of an attribute that it has not got would end the whole channel.
+    """
+    try:
+        text = without_keys(repr(value))
+    except Exception:  # noqa: BLE001 - an int of 5,000 digits is enough for that
+        return f"<{type(value).__name__} that cannot be printed>"
+    return printable(text if len(text) <= longest else f"{text[:longest]}…")
+
+
+def bad(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
+    """Return the error of a value that is not allowed; of a ``secret`` one it names only the type."""
+    text = f"of type {type(value).__name__}" if secret else shown(value, _LONGEST)
+    return ConfigurationError(f"{name} is {text}; it must be {allowed}")
+
+
+def _as_float(value: Any) -> float:
+    """Return the seconds, or the number, that a value stands for; not-a-number for what stands for none."""
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    # True is a number to Python, and a mistake in any of these places.
+    if not isinstance(value, bool) and isinstance(value, Real):
+        try:
+            return float(value)
+        except OverflowError:
+            return math.nan
+    return math.nan
+
+
+def duration(name: str, value: Any, *, zero: bool = False, endless: bool = False, optional: bool = False) -> float:
+    """Return the seconds of a setting: above 0, with ``zero`` at least 0, and with ``endless`` perhaps infinite.
+
+    ``optional`` only adds to the text of the error that None is allowed.
+    """
+    given = _as_float(value)
+    if (given >= 0 if zero else given > 0) and (endless or given < math.inf):
+        return given
+    allowed = f"{'at least' if zero else 'above'} 0 seconds, {_HUMAN}"
+    raise bad(name, value, f"{allowed}{', or None' if optional else ''}")
+
+
+def settle(settings: Any, *names: str, zero: bool = False, endless: bool = False, optional: bool = False) -> None:
+    """Check fields of frozen settings that are seconds, as :func:`duration` does, and keep them as floats."""
+    for name in names:
+        value = getattr(settings, name)
+        if (value is None and optional) or (type(value) is float and 0 < value < math.inf):
+            continue  # as it should be, which messages that have a time nearly always are
+        text = f"{type(settings).__name__}.{name}"
+        checked = duration(text, value, zero=zero, endless=endless, optional=optional)
+        object.__setattr__(settings, name, checked)
+
+
+def timeout_of(value: Any, name: str = "timeout") -> float:
+    """Return the timeout of a call in seconds: any number, for zero and less only mean that it is too late.
+
+    A caller for whom time counts asks only about what is not a float, or is not equal to itself.
+    """
+    given = _as_float(value)
+    if math.isnan(given):
+        raise bad(name, value, f"seconds, {_HUMAN}")
+    return given
+
+
+def remaining(deadline: Any) -> float:
+    """Return the seconds up to a deadline of grpclib; it may have passed."""
+    if not isinstance(deadline, Deadline):
+        raise bad("deadline", deadline, "a grpclib.metadata.Deadline, such as Deadline.from_timeout(seconds)")
+    return deadline.time_remaining()
+
+
+def whole(name: str, value: Any, least: int, most: int | None = None, *, optional: bool = False) -> None:
+    """Check that a value is an integer from ``least`` to ``most``."""
+    if isinstance(value, int) and not isinstance(value, bool) and least <= value and (most is None or value <= most):
+        return
+    if value is None and optional:
+        return
+    allowed = f"an integer of at least {least}" if most is None else f"an integer from {least} to {most}"
+    raise bad(name, value, f"{allowed}{', or None' if optional else ''}")
+
+
+def wholes(settings: Any, *names: str, least: int = 1) -> None:
+    """Check fields of settings that are counts or bytes."""
+    for name in names:
+        whole(f"{type(settings).__name__}.{name}", getattr(settings, name), least)
+
+
+def number(name: str, value: Any, least: float, most: float = math.inf, *, above: bool = False) -> None:
+    """Check that a value is a finite number of at least ``least``, or above it, and at most ``most``."""
+    # A time is refused here: these are counts, factors and shares.
+    given = math.nan if isinstance(value, timedelta) else _as_float(value)
+    if (least < given if above else least <= given) and given <= most and given < math.inf:
+        return
+    if not above and most < math.inf:
+        raise bad(name, value, f"a number from {least:g} to {most:g}")
+    lower = f"above {least:g}" if above else f"of at least {least:g}"
+    raise bad(name, value, f"a number {lower}{'' if most == math.inf else f' and at most {most:g}'}")
+
+
+def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) -> None:
+    """Check that a value is a ``kind``, or None."""
+    if not (isinstance(value, kind) or (optional and value is None)):
+        # What is passed in place of a class that holds secrets is usually the secret itself.
+        secret = getattr(kind, "_holds_secrets", False) and not isinstance(value, (int, type))
+        raise bad(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
+
+
+def capable(name: str, value: Any, methods: Iterable[str]) -> None:
+    """Check that a value is None, or an object with these methods."""
+    lacking = [] if value is None else [method for method in methods if not callable(getattr(value, method, None))]
+    # A class has the methods too, but lacks the object that they need.
+    if lacking or isinstance(value, type):
+        raise bad(name, value, f"an object with {' and '.join(f'{method}()' for method in methods)}, or None")
+
+
+def _a(noun: str) -> str:
+    return f"{'an' if noun[0] in 'AEIOU' else 'a'} {noun}"

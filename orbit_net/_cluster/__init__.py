@@ -1,0 +1,1 @@
+"""The cluster layer, wire-compatible with Orbit-RS: actors, transactions, Raft and the key space."""

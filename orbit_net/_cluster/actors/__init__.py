@@ -1,0 +1,1 @@
+"""Virtual actors: activation, invocation routing and the streams between nodes."""

@@ -1,0 +1,258 @@
+"""The way of an invocation that has come to a node: to its actor there, or on to the node that has it."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.chain import chain_of
+from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.owner_search import OwnerSearch
+from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
+from orbit_net._cluster.actors.route import MAX_DELIVERIES
+from orbit_net.errors import LeaseExpired, OrbitError
+from orbit_net.model import MAX_DECLINED, Failure, InvocationReason, NodeStatus, Unicast
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.actors.actor_server import ActorServer
+    from orbit_net._cluster.actors.handover import Handover
+    from orbit_net._cluster.actors.link_pool import LinkPool
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.directory.lookup import Lookup
+    from orbit_net.directory import ActorClaim
+    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
+
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+
+class InvocationRouter:
+    """Gives invocations to the ``actors`` of a node, or sends them on by ``links``, as its ``directory`` says.
+
+    ``status`` is the node's; ``timeout`` bounds, in seconds, each question to the directory and each way to a node.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        directory: Lookup,
+        links: LinkPool,
+        actors: ActorServer,
+        handover: Handover,
+        tasks: TaskOwner,
+        *,
+        timeout: float,
+    ) -> None:
+        self.status = NodeStatus.ACTIVE
+        self.unresolved: dict[AddressableReference, OwnerSearch] = {}
+        """What waits for the directory, by actor."""
+        self._node_id = node_id
+        self._lookup = directory
+        self._links = links
+        self._actors = actors
+        self._handover = handover
+        self._tasks = tasks
+        self._timeout = timeout
+        self._gate = LogGate(OUTAGE)
+
+    @property
+    def takes_actors(self) -> bool:
+        """Whether actors that are not here yet may come: the node stays, and has room."""
+        return self.status is NodeStatus.ACTIVE and not self._actors.full and self._lookup.has_room(len(self._actors))
+
+    def may_activate(self, reference: AddressableReference) -> bool:
+        """Whether an actor that the directory's cache gives to this node may be activated without any request."""
+        return self.takes_actors and not self._lookup.leased and self._handover.is_clear(reference)
+
+    def _unwillingness(self) -> str:
+        why = "has no room" if self.status is NodeStatus.ACTIVE else "is leaving"
+        return f"the node {self._node_id} {why}, and no other takes the actor"
+
+    def deliver(
+        self, invocation: Invocation, reply_to: ReplyTo, attempts: int = 0, source: NodeId | None = None
+    ) -> None:
+        """Give an invocation to its actor, here or where the directory says that it is. Never blocks."""
+        reference = invocation.reference
+        if self._actors.hosts(reference):
+            self._actors.submit(invocation, reply_to)
+            return
+        for node in invocation.declined:
+            self._lookup.disowned(reference, node, found=self._node_id)
+        # Invocations of one actor keep their order: while the directory is asked for the first, the others stand behind
+        # it, even if the owner becomes known by other ways meanwhile.
+        waiting = self.unresolved.get(reference)
+        if waiting is not None:
+            waiting.add(invocation, reply_to, attempts)
+            return
+        owner = self._lookup.cached_owner(reference)
+        # n2 has sent this on because it does not have the actor, and our cache says n2: to believe the cache would send
+        # it to and fro between the two until it was delivered too often.
+        if owner is not None and owner == source and invocation.reason is InvocationReason.REROUTED:
+            self._lookup.disowned(reference, owner)
+            owner = self._lookup.cached_owner(reference)
+        if not self._tasks.running:
+            reply_to.answer(Failure("the node is not running"))
+        # What is remembered is good enough to ask another node by. To run an actor here by it would be to run one that
+        # another node may have been given meanwhile.
+        elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
+            waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
+            waiting.add(invocation, reply_to, attempts)
+            self._tasks.start_soon(self._resolve, reference)
+        else:
+            self._give(owner, None, invocation, reply_to, attempts)
+
+    def _give(
+        self,
+        owner: NodeId,
+        claim: ActorClaim | None,
+        invocation: Invocation,
+        reply_to: ReplyTo,
+        attempts: int,
+        reason: InvocationReason = InvocationReason.REROUTED,
+    ) -> None:
+        if owner == self._node_id:
+            self._actors.submit(invocation, reply_to, claim)
+        elif attempts >= MAX_DELIVERIES:
+            reply_to.answer(Failure(f"{invocation.reference} was looked for {attempts} times and is nowhere"))
+        else:
+            reference, extra = invocation.reference, {"node": str(self._node_id), "peer": str(owner)}
+            _log.debug("%s is on %s, and asked there", reference, owner, extra={"actor": str(reference), **extra})
+            if observed.actors is not None:
+                from orbit_net._cluster.actors.actor_report import tell_reroute  # noqa: PLC0415 - few observe
+
+                tell_reroute(invocation, self._node_id, owner)
+            # Of a caller of this node, the other one has to know who waits for it here, as of any that is sent.
+            caller = reply_to.caller if isinstance(reply_to, AwaitedInvocation) else None
+            callers = invocation.callers if caller is None else chain_of(caller)
+            rerouted = replace(invocation, reason=reason, callers=callers)
+            lease = self._lookup.incarnation_of(owner)
+            self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
+
+    async def _resolve(self, reference: AddressableReference) -> None:
+        """Find the owner of an actor, then give away everything that waits for the answer, in order."""
+        reason, owner, claim = "", None, None
+        takes = self.takes_actors
+        declined = tuple(dict.fromkeys((*self.unresolved[reference].declined, self._node_id)))[:MAX_DECLINED]
+        search = partial(self._find, reference) if takes else partial(self._find_elsewhere, reference, declined)
+        try:
+            with anyio.fail_after(self._timeout):
+                if observed.directory is None:
+                    owner, claim = await search()
+                else:
+                    from orbit_net._cluster.actors.actor_report import searched  # noqa: PLC0415 - few observe
+
+                    owner, claim = await searched(self.unresolved[reference].waiting[0][0], search)
+        except (OrbitError, TimeoutError) as error:
+            reason = str(error) or "the directory did not answer; do most of its nodes run?"
+            if isinstance(error, LeaseExpired):
+                self._refuse(reference, error)
+            elif not takes:
+                reason = f"{self._unwillingness()}: {reason}"
+        finally:
+            waiting = self.unresolved.pop(reference).waiting
+            if owner is None:
+                for _, reply_to, _ in waiting:
+                    reply_to.answer(Failure(reason or "the node has stopped"))
+        # Room that there is only now does not count: without it, nobody has asked by what right the actor runs here.
+        if owner == self._node_id and not (takes and self.takes_actors):
+            owner, reason = None, self._unwillingness()
+        for invocation, reply_to, attempts in waiting:
+            if owner is None:
+                reply_to.answer(Failure(reason))
+            elif takes and owner != self._node_id and self._lookup.cached_owner(reference) == self._node_id:
+                # A peer still hosts an actor of this node. Marked as rerouted, the invocation would make that peer
+                # believe that this node has declined the actor.
+                plain = replace(invocation, declined=())
+                self._give(owner, claim, plain, reply_to, attempts, InvocationReason.INVOCATION)
+            elif takes:
+                self._give(owner, claim, invocation, reply_to, attempts)
+            else:
+                self._give(owner, claim, replace(invocation, declined=declined), reply_to, attempts)
+        if self._actors.hosts(reference):
+            self._handover.activated(reference)
+        elif claim is not None:
+            await self._lookup.release(reference)  # nothing of it could be run, so nobody would let go of the place
+
+    async def _find(self, reference: AddressableReference) -> tuple[NodeId, ActorClaim | None]:
+        """Ask the directory who owns an actor, and by what right if it is this node. Raises :class:`OrbitError`."""
+        if not self._lookup.leased:
+            owner = await self._lookup.resolve_addressable(reference)
+            if owner == self._node_id:
+                owner = await self._handover.acquire(reference)
+            if owner == self._node_id:
+                owner = self._lookup.cached_owner(reference) or owner  # a node may have returned meanwhile
+            return owner, None
+        # Whoever has sent the invocation has placed the actor, most of the time here: then one question is enough.
+        claim = await self._lookup.claim(reference)
+        if claim is None:
+            owner = await self._lookup.resolve_addressable(reference)
+            if owner != self._node_id:
+                return owner, None
+            claim = await self._lookup.claim(reference)
+        if claim is None:
+            raise LeaseExpired(f"it was given to another life of {self._node_id}")
+        self._gate.reset()
+        return self._node_id, claim
+
+    async def _find_elsewhere(
+        self, reference: AddressableReference, declined: tuple[NodeId, ...]
+    ) -> tuple[NodeId, ActorClaim | None]:
+        return await self._lookup.resolve_elsewhere(reference, declined), None
+
+    def _refuse(self, reference: AddressableReference, reason: LeaseExpired) -> None:
+        """Say why an actor is not activated here: aloud the first time, and once a minute if it goes on."""
+        text = "%s is not activated here: %s. Its callers try elsewhere; if it goes on, see to the way to the directory"
+        extra = {"actor": str(reference), "node": str(self._node_id)}
+        _log.log(self._gate.level(anyio.current_time()), text, reference, reason, extra=extra)
+
+    def send_on(
+        self,
+        node: NodeId,
+        invocation: Invocation,
+        reply_to: ReplyTo,
+        target: Target,
+        *,
+        attempts: int,
+        lease: int,
+    ) -> None:
+        """Send an invocation to another node, and its answer back. Never blocks."""
+        until = min(anyio.current_time() + self._timeout, reply_to.until)
+        relay = partial(
+            Link.relay,
+            content=invocation,
+            reply_to=reply_to,
+            until=until,
+            target=target,
+            attempts=attempts,
+            lease=lease,
+        )
+        link = self._links.get(node)
+        if link is not None:
+            relay(link)
+        elif self._tasks.running:
+            self._tasks.start_soon(self._send_on_later, node, relay, reply_to, until)
+        else:
+            reply_to.answer(Failure("the node is not running"))
+
+    async def _send_on_later(
+        self, node: NodeId, relay: Callable[[Link], None], reply_to: ReplyTo, until: float
+    ) -> None:
+        try:
+            with anyio.CancelScope(deadline=until):
+                relay(await self._links.open(node))
+                return
+            reply_to.answer(Failure(f"the directory did not say in time where {node} is"))
+        except OrbitError as error:
+            reply_to.answer(Failure(str(error)))
+
+    def __repr__(self) -> str:
+        return f"<InvocationRouter at {self._node_id}, {len(self.unresolved)} actors looked for>"

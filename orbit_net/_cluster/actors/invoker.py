@@ -1,0 +1,268 @@
+"""The one retry layer of invocations: find the actor, ask, and ask again where that is safe."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
+from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
+from orbit_net._cluster.actors.reply_to import DEADLOCK, LOST, PLATFORM, TIMED_OUT
+from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net.errors import (
+    ConfigurationError,
+    ConnectionLost,
+    InvocationFailed,
+    NodeNotFound,
+    OrbitError,
+    OrbitTimeout,
+    Overloaded,
+)
+from orbit_net.model import Failure, InvocationFailure, InvocationValue, Message, RoutedUnicast, Unicast
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+    from random import Random
+
+    from orbit_net._cluster.actors.chain import WaitChain
+    from orbit_net._cluster.actors.deadlock import DeadlockDetector
+    from orbit_net._cluster.actors.link_pool import LinkPool
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.directory.lookup import Lookup
+    from orbit_net.model import Invocation, NodeId, Target
+
+
+class Invoker:
+    """Carries out invocations for the callers of one node; ``here`` takes those for the node's own actors."""
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        directory: Lookup,
+        links: LinkPool,
+        settings: LinkSettings,
+        random: Random,
+        here: Callable[[Invocation, ReplyTo], None],
+        deadlocks: DeadlockDetector,
+    ) -> None:
+        self.node_id = node_id
+        self.directory = directory
+        self.settings = settings
+        self._links = links
+        self._random = random
+        self._here = here
+        self._deadlocks = deadlocks
+        self._running = False
+        self._stopped = anyio.Event()
+        self._asked_here: dict[AwaitedInvocation, None] = {}  # a set that keeps the order
+
+    def start(self) -> None:
+        """Take invocations from now on."""
+        self._running = True
+
+    def stop(self) -> None:
+        """Take none any more, and try none again: the node is being left. Does not wait."""
+        self._running = False
+        self._stopped.set()
+
+    def close(self) -> None:
+        """End what waits for an actor of this node: nobody is there to answer. Does not wait."""
+        for pending in list(self._asked_here):
+            pending.undelivered(ConnectionLost("the node has stopped"))
+
+    async def invoke(
+        self, invocation: Invocation, *, timeout: float | None, idempotent: bool, via: Sequence[NodeId]
+    ) -> str:
+        """Return the value's JSON; see :meth:`ActorNode.invoke`."""
+        refusal = oversize(invocation, self.settings.max_message)
+        if refusal is not None:
+            raise refusal
+        now = self._links.timers.now()
+        until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
+        caller, wait = calling.get(), None
+        if caller is not None:
+            _check_chain(invocation, caller)
+            wait = self._deadlocks.add(caller, invocation.reference, now)
+        attempts, lost_nodes, may_have_run = 0, 0, False
+        refused_in = 0.0  # seconds that an actor took to say that it has no room
+        last: OrbitError | None = None
+        outcome: str | OrbitError | None
+        try:
+            while True:
+                # A question that its deadline overtakes may have been carried out. To know that nothing was is worth
+                # more to a caller than a further question to a full actor, with less time than the last one took.
+                self._check(invocation, until, last, now + refused_in, may_have_run=may_have_run)
+                asked = now
+                try:
+                    pending = await self._attempt(invocation, until, idempotent, via, attempts)
+                except NodeNotFound as error:
+                    # The directory named an owner, and does not know where it is: it has gone between two questions.
+                    # Once or twice that is how nodes leave; more often, the directory contradicts itself.
+                    lost_nodes += 1
+                    if lost_nodes > 2:
+                        raise
+                    last = error
+                except OrbitError as error:
+                    if not error.retryable:
+                        raise
+                    last = error
+                else:
+                    outcome = _outcome(invocation, pending, idempotent=idempotent)
+                    if isinstance(outcome, str):
+                        return outcome
+                    last = outcome
+                    may_have_run = may_have_run or pending.may_have_run
+                # It did not reach an actor, so the owner that was asked may be none any more.
+                self.directory.forget(invocation.reference)
+                refused_in = anyio.current_time() - asked if isinstance(last, Overloaded) else 0.0
+                attempts += 1
+                await self._pause(invocation, attempts, until, last)
+                now = anyio.current_time()
+        finally:
+            last = outcome = None  # the traceback of an error holds this frame
+            if wait is not None:
+                self._deadlocks.remove(wait)
+
+    async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
+        """Wait before an invocation is asked again, as long as there is time."""
+        if observed.actors is not None:
+            from orbit_net._cluster.actors.actor_report import tell_retry  # noqa: PLC0415 - few observe
+
+            tell_retry(invocation, attempts, reason)
+        with anyio.move_on_after(
+            min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
+        ):
+            await self._stopped.wait()
+
+    def _check(
+        self, invocation: Invocation, until: float, last: OrbitError | None, earliest: float, *, may_have_run: bool
+    ) -> None:
+        """Raise what there is to say when there is no point in another try, answered at the ``earliest`` time."""
+        if not self._running:
+            try:
+                raise last or ConfigurationError(f"the node {self.node_id} is not running: use it inside 'async with'")
+            finally:
+                del last
+        if earliest >= until:
+            # An idempotent one may have run in an earlier try, whose answer was lost: that the last did not begin says
+            # nothing.
+            what = "has no answer, and may have been carried out" if may_have_run else "was not carried out in time"
+            text = f"{invocation.reference}.{invocation.method} {what}"
+            kind = Overloaded if isinstance(last, Overloaded) and not may_have_run else OrbitTimeout
+            raise kind(text if last is None else f"{text}: {last}") from last
+
+    async def _attempt(
+        self, invocation: Invocation, until: float, idempotent: bool, via: Sequence[NodeId], attempts: int
+    ) -> AwaitedInvocation:
+        reference = invocation.reference
+        owner = self.directory.cached_owner(reference)
+        if owner is None:
+            owner = await self._in_time(until, self.directory.resolve_addressable, reference)
+        if owner == self.node_id and not via:
+            return await self._ask_here(invocation, until)
+        caller = calling.get()
+        if caller is not None:
+            invocation = replace(invocation, callers=chain_of(caller))
+        target: Target = RoutedUnicast((*via, owner)) if via else Unicast(owner)
+        first = via[0] if via else owner
+        link = self._links.get(first)
+        # A try that follows a failure asks the directory: the node may be back at another address.
+        if link is None or attempts:
+            link = await self._in_time(until, self._links.open, first)
+        pending = await link.ask(
+            invocation,
+            until=until,
+            idempotent=idempotent,
+            target=target,
+            attempts=attempts,
+            lease=self.directory.incarnation_of(owner),
+        )
+        if isinstance(pending.content, InvocationValue) and pending.source not in (None, owner):
+            self.directory.disowned(reference, owner, found=pending.source)  # another node had the actor
+        return pending
+
+    async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
+        with anyio.CancelScope(deadline=until):
+            return await ask(about)
+        raise OrbitTimeout(f"the directory did not answer about {about} in time")
+
+    async def _ask_here(self, invocation: Invocation, until: float) -> AwaitedInvocation:
+        timers = self._links.timers
+        pending = AwaitedInvocation(Message(0, invocation), timers.new_wakeup(), idempotent=False, until=until)
+        pending.caller = calling.get()
+        timer = timers.add(until, pending)
+        self._asked_here[pending] = None
+        try:
+            self._here(invocation, pending)
+            await pending.event.wait()
+        finally:
+            self._asked_here.pop(pending, None)
+            pending.over = True
+            timers.cancel(timer)
+        # The same limit as between nodes: a method that works only while its actor happens to live here would fail on
+        # the day it moves.
+        value, limit = pending.content, self.settings.max_message
+        if isinstance(value, InvocationValue) and len(value.value) > limit:
+            reason = f"the value of {len(value.value)} bytes is larger than the {limit} of a message"
+            pending.content = InvocationFailure(reason, PLATFORM)
+        return pending
+
+
+def _sooner(deadline: float, inherited: float | None) -> float:
+    return deadline if inherited is None else min(deadline, inherited)
+
+
+def _check_chain(invocation: Invocation, caller: WaitChain) -> None:
+    """Refuse what would come back to an actor that waits for it."""
+    if invocation.reference in caller.chain():
+        raise InvocationFailed(
+            comes_back(invocation.reference),
+            actor_type=invocation.reference.addressable_type,
+            method=invocation.method,
+            platform=PLATFORM,
+        )
+
+
+def _failed(invocation: Invocation, failure: InvocationFailure) -> InvocationFailed:
+    error = InvocationFailed(
+        failure.description,
+        actor_type=invocation.reference.addressable_type,
+        method=invocation.method,
+        platform=failure.platform,
+    )
+    # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
+    error.retryable = failure.platform == DEADLOCK
+    return error
+
+
+def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: bool) -> str | OrbitError:
+    """Return the value, or the reason to try again; raise what is final."""
+    content = pending.content
+    if isinstance(content, InvocationValue):
+        return content.value
+    if isinstance(content, InvocationFailure):
+        if content.platform not in (LOST, TIMED_OUT):
+            raise _failed(invocation, content)
+        error: OrbitError = ConnectionLost(content.description)
+        if content.platform == TIMED_OUT:
+            error = OrbitTimeout(content.description)
+    elif isinstance(content, Failure):
+        return Overloaded(content.description) if content.full else ConnectionLost(content.description)
+    elif content is not None:
+        error = ConnectionLost(f"the answer to an invocation was {type(content).__name__}")
+    else:
+        assert pending.error is not None
+        error, pending.error = pending.error, None  # kept, it would hold the frames that hold the question
+        if not pending.reached and error.retryable:
+            return error
+    # It was sent, and may have run. Only its caller knows whether it may run twice, and says so by ``idempotent``.
+    if idempotent and isinstance(error, ConnectionLost):
+        return error
+    try:
+        raise error
+    finally:
+        del error

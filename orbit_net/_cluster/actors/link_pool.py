@@ -1,0 +1,107 @@
+"""The links of one node, one to each peer that it has talked to."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.actors.chain import free
+from orbit_net._cluster.actors.introduction import Strangers
+from orbit_net._cluster.actors.link import Link
+from orbit_net.errors import ConnectionLost
+from orbit_net.model import NodeStatus
+from orbit_net.net import Timers
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from orbit_net._base.aio.tasks import Tasks
+    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.directory.lookup import Lookup
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
+    from orbit_net.model import NodeId
+    from orbit_net.security import ClusterSecurity
+
+
+class LinkPool:
+    """Opens links at their first use, and again where the directory names another address."""
+
+    def __init__(
+        self,
+        source: NodeId,
+        directory: Lookup,
+        settings: LinkSettings,
+        channels: ChannelFactory,
+        random: Random,
+        security: ClusterSecurity | None = None,
+    ) -> None:
+        self.timers = Timers()
+        self.channels = channels
+        self._source = source
+        self._directory = directory
+        self._settings = settings
+        self._random = random
+        self._strangers = Strangers()
+        self._security = security
+        self._links: dict[NodeId, Link] = {}
+        self._tasks: Tasks | None = None
+        self._closed = False
+
+    def start(self, tasks: Tasks) -> None:
+        """Name the task group that links run in."""
+        self._tasks = tasks
+        tasks.start_soon(self.timers.run)
+        tasks.start_soon(self.channels.watch)
+
+    def get(self, node_id: NodeId) -> Link | None:
+        """Return the link to a node if there is one."""
+        return self._links.get(node_id)
+
+    async def open(self, node_id: NodeId) -> Link:
+        """Return the link to a node at the address that the directory has now.
+
+        Raises :class:`NodeNotFound`, and :class:`ConfigurationError` for an address that is not for the node's ``tls``.
+        """
+        target = await self._directory.resolve_node(node_id)
+        # Looked for after the wait: another invocation may have opened it meanwhile.
+        link = self._links.get(node_id)
+        if link is not None and link.target == target:
+            return link
+        if self._closed or self._tasks is None:
+            raise ConnectionLost("the node is not running")
+        channels = self.channels
+        new = Link(
+            self._source,
+            node_id,
+            target,
+            settings=self._settings,
+            tls=channels.credentials(target),
+            interceptors=channels.interceptors,
+            connector=channels.connector(target),
+            random=self._random,
+            timers=self.timers,
+            strangers=self._strangers,
+            security=self._security,
+            on_drained=lambda: self._directory.node_status(node_id, NodeStatus.DRAINING),
+        )
+        self._links[node_id] = new
+        with free():  # a link outlives the call that opens it
+            self._tasks.start_soon(new.run)
+        if link is not None:
+            link.retire()
+        return new
+
+    def retire(self, node_id: NodeId) -> None:
+        """Send nothing more to a node that has gone; what it does not answer is tried elsewhere where that is safe."""
+        link = self._links.pop(node_id, None)
+        if link is not None:
+            link.retire()
+
+    def close(self) -> None:
+        """Close every link. Does not wait."""
+        self._closed = True
+        for link in self._links.values():
+            link.close()
+        self._links.clear()
+
+    def __len__(self) -> int:
+        return len(self._links)

@@ -1,0 +1,322 @@
+"""One node of a cluster of actors: its own actors, its links to the others, and the way between."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
+
+from orbit_net._base.aio.lifecycle import opening
+from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.observe.topics import observed
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import Timeout, timeout_of
+from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.announcement import Inquiry, announce
+from orbit_net._cluster.actors.budget import MOST_UNANSWERED
+from orbit_net._cluster.actors.chain import free
+from orbit_net._cluster.actors.connection_service import answer_about
+from orbit_net._cluster.actors.deadlock import DeadlockDetector
+from orbit_net._cluster.actors.departures import Departures
+from orbit_net._cluster.actors.handover import Handover
+from orbit_net._cluster.actors.invocation_router import InvocationRouter
+from orbit_net._cluster.actors.invoker import Invoker
+from orbit_net._cluster.actors.link_pool import LinkPool
+from orbit_net._cluster.actors.node_service import NodeService
+from orbit_net._cluster.actors.peer_info import PeerInfo
+from orbit_net._cluster.actors.reference import ActorProxy, ActorRef, marked
+from orbit_net._cluster.actors.route import Deliver, Forward, Refuse, route
+from orbit_net._cluster.actors.settings import LinkSettings, secured
+from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net.model import (
+    AddressableReference,
+    Failure,
+    Invocation,
+    NodeStatus,
+    key_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._cluster.actors.connection_service import OrbitConnectionService
+    from orbit_net._cluster.actors.question import Received
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.settings import ActorSettings
+    from orbit_net._cluster.actors.wire_message import WireMessage
+    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.directory import Directory
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.model import Key, NodeId
+    from orbit_net.security import ClusterSecurity
+
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+Actor = TypeVar("Actor")
+
+
+@set_module("orbit_net.messaging")
+class ActorNode(Openable):
+    """Hosts actors, and invokes actors wherever they live.
+
+    ``directory`` says who owns which actor; serve :attr:`service` with a :class:`~orbit_net.server.Server` so that the
+    other nodes reach this one. ``tls`` and ``interceptors`` are for what this node opens to others, as in
+    :class:`~orbit_net.client.Channel`: one stream to each, and a call that tells its status; the server has its own.
+    Needs ``async with``, which owns the node's tasks; leaving the block ends at once what is open: call :meth:`drain`
+    before to have its actors move and nothing lost.
+
+    ``security`` says who may speak for a node and what strangers may do, and has the ``tls``; with a secret, its
+    ``service`` is for the server as well. Without it whoever reaches the server is believed to be the node that he says
+    he is, and told from a client by the ``directory`` alone.
+
+    ``max_in_flight`` questions of one peer are read and not answered: more than its link has under way
+    (``LinkSettings.max_pending``), or some would lie unread until their callers have gone, and be carried out then.
+    Those of all peers together take ``max_unanswered`` bytes at the most, of which a client gets less than a node
+    (:class:`~orbit_net._cluster.actors.budget.Budget`).
+
+    Example::
+
+        node = ActorNode(NodeId("n1"), StaticNodeResolver(nodes, local=NodeId("n1")))
+        node.register(Account)
+        async with node, Server([node.service]) as server:
+            await server.listen("0.0.0.0:50051")
+            await node.proxy(Account, "42").debit(amount=100)
+    """
+
+    settings: LinkSettings
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        directory: Directory,
+        *,
+        settings: LinkSettings | None = None,
+        actors: ActorSettings | None = None,
+        tls: TlsConfig | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        connector: Callable[[str], Awaitable[ByteStream]] | None = None,
+        random: Random | None = None,
+        max_in_flight: int = 2_048,
+        max_unanswered: int = MOST_UNANSWERED,
+        security: ClusterSecurity | None = None,
+    ) -> None:
+        self.node_id = node_id
+        self.directory = directory
+        self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
+        self._lookup = lookup = Lookup(directory)
+        self.actors = ActorServer(
+            settings=actors, release=self._let_go, redeliver=self._deliver_late, has_room=lookup.has_room
+        )
+        self._random = random or Random()
+        channels = ChannelFactory(
+            tls=tls, interceptors=interceptors, connector=connector, settings=self.settings.channel_settings()
+        )
+        self._links = LinkPool(node_id, lookup, self.settings, channels, self._random, security)
+        self._tasks = TaskOwner("a node")
+        inquiry = Inquiry(lookup, channels, self._tasks, self.settings.connect_timeout)
+        self._departures = Departures(lookup, inquiry, self.settings.backoff, self._random, self._tasks)
+        info = PeerInfo(node_id, lookup, channels)
+        self._handover = Handover(node_id, lookup, self.actors, info, self._tasks, self.settings.connect_timeout)
+        activations = self.actors._activations  # noqa: SLF001 - internal to this package
+        self._deadlocks = DeadlockDetector(node_id, lookup, activations, info)
+        self._service = NodeService(
+            node_id,
+            lookup,
+            self._receive,
+            lambda: self.status,
+            inquiry,
+            handover=self._handover,
+            deadlocks=self._deadlocks,
+            max_in_flight=max_in_flight,
+            max_message=self.settings.max_message,
+            max_unanswered=max_unanswered,
+            security=security,
+        )
+        self._invoker = Invoker(node_id, lookup, self._links, self.settings, self._random, self._here, self._deadlocks)
+        self._router = InvocationRouter(
+            node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
+        )
+        self._unsubscribe: Callable[[], None] | None = None
+
+    @property
+    def status(self) -> NodeStatus:
+        """Whether the node takes actors (ACTIVE), leaves (DRAINING) or has left."""
+        return self._router.status
+
+    @status.setter
+    def status(self, status: NodeStatus) -> None:
+        self._router.status = status
+
+    @property
+    def service(self) -> OrbitConnectionService:
+        """What the other nodes call; one of the services of a server."""
+        return self._service
+
+    def register(
+        self,
+        actor_class: type,
+        *,
+        name: str | None = None,
+        factory: Callable[[AddressableReference], Any] | None = None,
+    ) -> None:
+        """Host actors of a class; see :meth:`ActorServer.register`."""
+        self.actors.register(actor_class, name=name, factory=factory)
+
+    def ref(
+        self,
+        actor_type: type | str,
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotent: Sequence[str] = (),
+        via: Sequence[NodeId] = (),
+    ) -> ActorRef:
+        """Return a reference to an actor, wherever it lives; see :class:`ActorRef`.
+
+        A class stands for its name, and for the methods that it marks as :func:`idempotent`.
+        """
+        name = actor_type if isinstance(actor_type, str) else actor_type.__name__
+        reference = AddressableReference(name, key_of(key))
+        methods = marked(actor_type) | frozenset(idempotent)
+        return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
+
+    def proxy(self, actor_class: type[Actor], key: Key | str | int | None = None, *, timeout: Timeout = None) -> Actor:
+        """Return an object with the methods of ``actor_class`` that run where the actor lives."""
+        return cast("Actor", ActorProxy(actor_class, self.ref(actor_class, key, timeout=timeout)))
+
+    # --- life ------------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Host actors and invoke them. Raises :class:`ConfigurationError` the second time."""
+        with opening("an actor node"):
+            await self._tasks.open()
+            await self.actors.open()
+        self._links.start(self._tasks)
+        self._invoker.start()
+        self._tasks.start_soon(self._deadlocks.run)
+        self._unsubscribe = self.directory.subscribe(self._node_changed)
+        # The directory may have served an earlier node, which has heard of others that left, or has left itself.
+        self._lookup.node_status(self.node_id, self.status)
+        for info in self._lookup.nodes():
+            self._node_changed(info.id, info.status)
+        return self
+
+    async def aclose(self) -> None:
+        """Stop at once: invocations that wait fail, actors are deactivated. Use :meth:`drain` before it to finish."""
+        if self._unsubscribe is not None:
+            self._unsubscribe()
+        self.status = NodeStatus.STOPPED
+        # From the outside in: nothing is asked any more, questions to other nodes fail, the actors that wait for them
+        # end, and last of all those who wait for an actor here.
+        self._invoker.stop()
+        self._links.close()
+        try:
+            try:
+                await self.actors.aclose()
+            finally:
+                await self._tasks.close()
+        finally:
+            self._invoker.close()
+
+    async def announce(self) -> None:
+        """Tell the other nodes of a static directory this node's status; one that is not reached is left out."""
+        timeout = self.settings.connect_timeout
+        await announce(self.node_id, self.status, self.directory, timeout, self._links.channels)
+
+    async def drain(self) -> None:
+        """Leave the cluster with nothing lost: deactivate every actor, send on what comes for them, end the streams.
+
+        Returns when no stream is open any more; then drain the server. Invocations that callers of this node wait for
+        go on. Cancellation leaves the node draining.
+        """
+        self.status = NodeStatus.DRAINING
+        # First the others are told, so that they look elsewhere for an actor that they do not find here. Then the
+        # actors write their state and go, while what still comes for them is sent after them; and the streams end when
+        # nobody has a question open in them.
+        await self.directory.set_status(NodeStatus.DRAINING)
+        await self.actors.drain()
+        await self.announce()
+        self._service.finish()
+        await self._service.wait_finished()
+        self.status = NodeStatus.STOPPED
+        await self.directory.set_status(NodeStatus.STOPPED)
+        await self.announce()
+
+    def _node_changed(self, node_id: NodeId, status: NodeStatus) -> None:
+        if node_id == self.node_id:
+            if status is NodeStatus.STOPPED:
+                # The lease is gone, so another node may own the actors from now on.
+                self.actors.deactivate_all()
+            return
+        if status is NodeStatus.STOPPED:
+            self._links.retire(node_id)
+        self._departures.see(node_id, status)
+        self._handover.node_changed(node_id, status)
+
+    async def _let_go(self, reference: AddressableReference) -> None:
+        await self._lookup.release(reference)
+        self._handover.deactivated(reference)
+
+    # --- what comes in ---------------------------------------------------------------------------
+
+    def _receive(self, message: WireMessage, received: Received) -> None:
+        if not isinstance(message.content, Invocation):
+            answer_about(self.node_id, message, received)
+            return
+        match route(self.node_id, message):
+            case Deliver() if self._is_other(received.lease):
+                received.answer(Failure(f"{self.node_id} does not live under the lease that it is known by"))
+            case Deliver():
+                self._router.deliver(message.content, received, message.attempts, message.source)
+            case Forward(node, target):
+                way = {"attempts": message.attempts, "lease": received.lease}
+                self._router.send_on(node, message.content, received, target, **way)
+            case Refuse(reason):
+                received.answer(Failure(reason))
+
+    def _is_other(self, lease: int) -> bool:
+        """Whether the asking node means another life of this one, before or after it."""
+        return lease != 0 and self._lookup.leased and lease != self._lookup.incarnation_of(self.node_id)
+
+    def _deliver_late(self, invocation: Invocation, reply_to: ReplyTo) -> None:
+        self._router.deliver(invocation, reply_to)
+
+    async def invoke(
+        self,
+        invocation: Invocation,
+        *,
+        timeout: Timeout = None,
+        idempotent: bool = False,
+        via: Sequence[NodeId] = (),
+    ) -> str:
+        """Run an invocation wherever its actor lives and return the value's JSON; see :meth:`ActorRef.invoke`.
+
+        What did not reach an actor is tried again until ``timeout`` (seconds; the settings' without it) or the deadline
+        of the call being handled, whichever is earlier. What reached one is not, unless it is ``idempotent``. Raises
+        :class:`ConfigurationError` at once before the node is entered and after it was left; what is under way when it
+        is left ends in :class:`ConnectionLost`.
+        """
+        given = None if timeout is None else timeout_of(timeout)
+        ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
+        if observed.actors is not None:
+            from orbit_net._cluster.actors.actor_report import reported  # noqa: PLC0415 - few observe
+
+            return await reported(invocation, ask)
+        return await ask(invocation)
+
+    def _here(self, invocation: Invocation, reply_to: ReplyTo) -> None:
+        """Take an invocation of a caller of this node for an actor that the directory gives to this node."""
+        router, reference = self._router, invocation.reference
+        if self.actors.hosts(reference) or (reference not in router.unresolved and router.may_activate(reference)):
+            self.actors.submit(invocation, reply_to)
+        else:
+            with free():  # the question to the directory may outlive the caller
+                router.deliver(invocation, reply_to)
+
+    def __repr__(self) -> str:
+        return f"<ActorNode {self.node_id} {self.status.name}, {self.actors!r}, {len(self._links)} links>"

@@ -1,0 +1,1 @@
+"""Authentication of cluster nodes, by certificate or by shared secret."""

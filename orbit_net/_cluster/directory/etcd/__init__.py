@@ -1,0 +1,7 @@
+"""The directory in etcd, spoken to over this library's own channels."""
+
+from orbit_net._cluster.directory.etcd.client import EtcdClient
+from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
+from orbit_net._cluster.directory.etcd.settings import EtcdSettings
+
+__all__ = ["EtcdClient", "EtcdNodeResolver", "EtcdSettings"]

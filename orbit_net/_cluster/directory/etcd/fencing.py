@@ -1,0 +1,37 @@
+"""Fencing tokens that keep growing when the directory is restored from a backup or rebuilt. Pure.
+
+A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so no clock
+is involved in the order of tokens while the directory lasts. Claims also raise the offset, so that the *level* (offset
+plus current revision) follows the wall clock in microseconds. A directory that has lost its latest history is behind
+the clock, and the next claim lifts it above every token that was issued before.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+_SECOND: Final = 1_000_000
+"""The level may lag this far behind the clock, so that frequent claims write the offset about once a second."""
+_MAX_DIGITS: Final = 18
+"""Leaves room for any revision in a signed 64-bit column."""
+
+
+def decode_offset(value: bytes) -> int:
+    """Return the stored offset; 0 for a value that is none, which the next claim replaces."""
+    return int(value) if value.isdigit() and len(value) <= _MAX_DIGITS else 0
+
+
+def raised_offset(offset: int, revision: int, *, seen: int, now: float) -> int | None:
+    """Return the offset to store before a token is issued, or None if the stored one is high enough.
+
+    Args:
+        offset: The stored offset.
+        revision: The directory's current revision.
+        seen: The highest level that this process had read before, or 0 if it has read none.
+        now: The wall clock, in seconds since the epoch.
+    """
+    level, clock = offset + revision, int(now * _SECOND)
+    if level < seen:
+        # The directory went back. The clock alone may not do: another node's may have been ahead of ours.
+        return max(clock, seen + _SECOND) - revision
+    return clock - revision if level < (clock - _SECOND if seen else clock) else None

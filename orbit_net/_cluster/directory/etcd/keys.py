@@ -1,0 +1,175 @@
+"""Names and values in etcd, and the transactions on them. Pure.
+
+<prefix>/<namespace>/nodes/<key>              a NodeInfoProto; lives as long as the node's lease
+<prefix>/<namespace>/actors/<type>/<kind><key>  the owner's id as text; lives as long as the owner's lease
+<prefix>/<namespace>/fence                    the offset of fencing tokens, in decimal
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, unquote
+
+from orbit_net._cluster.directory.node_record import decode_node, encode_node
+from orbit_net.errors import OrbitError
+from orbit_net.model import (
+    AddressableReference,
+    Int32Key,
+    Int64Key,
+    NodeId,
+    NodeInfo,
+    NoKey,
+    StringKey,
+)
+from orbit_net.proto.etcdserverpb import (
+    Compare,
+    CompareCompareResult,
+    CompareCompareTarget,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net.model import Key
+    from orbit_net.proto.mvccpb import KeyValue
+
+
+_LONGEST_OWNER: Final = 4_096
+"""Bytes of the name of a node."""
+_ADDS_OFFSET: Final = b"\xc0\x3e\x01"
+"""Ends the record of a node that adds the offset to its fencing tokens: field 1000, which older nodes skip."""
+_EQUAL: Final = CompareCompareResult.EQUAL
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A registered node: what it says of itself, its lease, and the revision of its last word."""
+
+    info: NodeInfo
+    lease: int
+    revision: int
+    adds_offset: bool = True
+
+
+class Keys:
+    """The keys of one namespace."""
+
+    def __init__(self, prefix: str, namespace: str) -> None:
+        self._namespace = namespace
+        self.root = f"{prefix}/{quote(namespace, safe='')}/".encode()
+        self.nodes = self.root + b"nodes/"
+        self.actors = self.root + b"actors/"
+        self.fence = self.root + b"fence"
+
+    def node(self, node_id: NodeId) -> bytes:
+        """Return the key of a node."""
+        # A slash in a name would be a step in the path, and one node's key the beginning of another's.
+        return self.nodes + quote(node_id.key, safe="", errors="surrogatepass").encode()
+
+    def node_id(self, key: bytes) -> NodeId | None:
+        """Return the node of a key, or None for a key of another form."""
+        try:
+            return NodeId(unquote(key[len(self.nodes) :].decode(), errors="surrogatepass"), self._namespace)
+        except (OrbitError, ValueError):
+            return None
+
+    def actor(self, reference: AddressableReference) -> bytes:
+        """Return the key of an actor."""
+        name = quote(reference.addressable_type, safe="", errors="surrogatepass")
+        return self.actors + f"{name}/{_key_text(reference.key)}".encode()
+
+    def reference(self, key: bytes) -> AddressableReference | None:
+        """Return the actor of a key, or None for a key of another form."""
+        name, slash, text = key[len(self.actors) :].decode(errors="replace").partition("/")
+        kind = _KINDS.get(text[:1])
+        if not slash or kind is None:
+            return None
+        try:
+            found = kind(unquote(text[1:], errors="surrogatepass"))
+            return AddressableReference(unquote(name, errors="surrogatepass"), found)
+        # Anybody may write under the prefix: what is no actor's key must not end the watch of all the others.
+        except (OrbitError, ValueError):
+            return None
+
+
+_KINDS: Final[dict[str, Callable[[str], Key]]] = {
+    "s": StringKey,
+    "i": lambda text: Int32Key(int(text)),
+    "l": lambda text: Int64Key(int(text)),
+    "n": lambda text: NoKey(),
+}
+
+
+def _key_text(key: Key) -> str:
+    # With its kind: the text ``7`` and the number 7 are two actors.
+    match key:
+        case StringKey(value):
+            return "s" + quote(value, safe="", errors="surrogatepass")
+        case Int32Key(value):
+            return f"i{value}"
+        case Int64Key(value):
+            return f"l{value}"
+        case NoKey():
+            return "n"
+
+
+def read_member(pair: KeyValue) -> Member:
+    """Return the node that is registered; raises :class:`DecodeError` for a value that is none."""
+    return Member(decode_node(pair.value), pair.lease, pair.mod_revision, pair.value.endswith(_ADDS_OFFSET))
+
+
+def decode_owner(value: bytes) -> NodeId | None:
+    """Return the owner that an actor's value names, or None for a value that names nobody."""
+    if len(value) > _LONGEST_OWNER:
+        return None
+    try:
+        return NodeId.parse(value.decode())
+    except (OrbitError, ValueError):
+        return None
+
+
+def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnRequest:
+    """Write a node under ``lease`` if its key has the lease ``held`` (0: is not there); else return the key."""
+    compare = Compare(result=_EQUAL, target=CompareCompareTarget.LEASE, key=key, lease=held)
+    # A key that was written without a lease has lease 0 as well, and is somebody's all the same.
+    if not held:
+        compare = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=key, create_revision=0)
+    put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info) + _ADDS_OFFSET, lease=lease))
+    return TxnRequest(compare=[compare], success=[put], failure=[_read(key)])
+
+
+def place(actor: bytes, node: bytes, member: Member) -> TxnRequest:
+    """Give an actor that nobody owns to a node that has not changed since; else return the actor's key and the node's.
+
+    Exactly one of any number of such transactions can succeed: each compares that the key is not there.
+    """
+    free = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=actor, create_revision=0)
+    there = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=node, mod_revision=member.revision)
+    put = RequestOp(request_put=PutRequest(key=actor, value=str(member.info.id).encode(), lease=member.lease))
+    return TxnRequest(compare=[free, there], success=[put], failure=[_read(actor), _read(node)])
+
+
+def read_claim(actor: bytes, fence: bytes, *, offset: int | None = None, revision: int = 0) -> TxnRequest:
+    """Read an actor's key and the offset atomically. First store ``offset``, if the key still has ``revision``."""
+    reads = [_read(actor), _read(fence)]
+    if offset is None:
+        return TxnRequest(success=reads)
+    same = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=fence, mod_revision=revision)
+    put = RequestOp(request_put=PutRequest(key=fence, value=b"%d" % offset))
+    return TxnRequest(compare=[same], success=[put, *reads], failure=reads)
+
+
+def release(actor: bytes, revision: int) -> TxnRequest:
+    """Free an actor, unless its key has changed since ``revision``."""
+    mine = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=actor, mod_revision=revision)
+    return TxnRequest(compare=[mine], success=[RequestOp(request_delete_range=DeleteRangeRequest(key=actor))])
+
+
+def _read(key: bytes) -> RequestOp:
+    return RequestOp(request_range=RangeRequest(key=key))

@@ -1,0 +1,243 @@
+"""Which node owns which actor: what etcd says of it, what is remembered, and what this node has claimed for itself."""
+
+from __future__ import annotations
+
+import time
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.lru import Recent
+from orbit_net._cluster.directory.etcd.client import first_pair, revision_of
+from orbit_net._cluster.directory.etcd.fencing import decode_offset, raised_offset
+from orbit_net._cluster.directory.etcd.keys import decode_owner, place, read_claim, release
+from orbit_net._cluster.directory.incarnation import ActorClaim
+from orbit_net._cluster.directory.placement import can_host, choose
+from orbit_net.errors import AddressableNotFound, RpcError
+from orbit_net.proto.mvccpb import EventEventType, KeyValue
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+
+    from orbit_net._cluster.directory.etcd.client import EtcdClient
+    from orbit_net._cluster.directory.etcd.complaints import Complaints
+    from orbit_net._cluster.directory.etcd.keys import Keys
+    from orbit_net._cluster.directory.etcd.roster import Roster
+    from orbit_net._cluster.directory.incarnation import Incarnation
+    from orbit_net._cluster.directory.placement import Placement
+    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.proto.etcdserverpb import TxnResponse
+    from orbit_net.proto.mvccpb import Event
+
+
+_PLACEMENTS: Final = 20
+"""Tries to place an actor while nodes come and go."""
+
+
+class Ownership:
+    """Places actors on ``members``, and remembers at most ``most`` owners; ``sync`` reads the members anew.
+
+    An actor's key in etcd stands under the lease of its owner: so it names the incarnation that the actor was given to,
+    and under no other one does a node run it.
+    """
+
+    def __init__(
+        self,
+        client: EtcdClient,
+        keys: Keys,
+        members: Roster,
+        sync: Callable[[], Awaitable[object]],
+        complaints: Complaints,
+        *,
+        placement: Placement | None,
+        most: int,
+    ) -> None:
+        self._client = client
+        self._keys = keys
+        self._members = members
+        self._sync = sync
+        self._complaints = complaints
+        self._placement = placement
+        self._owners: Recent[AddressableReference, tuple[NodeId, int]] = Recent(most)
+        self._claims: dict[AddressableReference, int] = {}
+        self._releases: dict[AddressableReference, int] = {}  # those of which it is not known that they have happened
+        self._level = 0  # the highest level of fencing tokens that was read
+
+    def __len__(self) -> int:
+        return len(self._owners)
+
+    # --- what is remembered ----------------------------------------------------------------------
+
+    def cached(self, reference: AddressableReference) -> NodeId | None:
+        """Return the owner if it is known and lives still: under the same lease."""
+        found = self._owners.get(reference)
+        if found is None:
+            return None
+        owner, lease = found
+        member = self._members.get(owner)
+        return owner if member is not None and member.lease == lease else None
+
+    def forget(self, reference: AddressableReference) -> None:
+        """Ask etcd at the next question for this actor."""
+        self._owners.pop(reference, None)
+
+    def clear(self) -> None:
+        """Remember no owner."""
+        self._owners.clear()
+
+    def see(self, event: Event, pair: KeyValue) -> None:
+        """Take notice of a change of an actor's key."""
+        reference = self._keys.reference(pair.key)
+        if reference is None or reference not in self._owners:
+            return
+        owner = decode_owner(pair.value) if event.type is EventEventType.PUT else None
+        if owner is None:
+            del self._owners[reference]
+        else:
+            self._owners[reference] = owner, pair.lease
+
+    # --- placing ---------------------------------------------------------------------------------
+
+    async def resolve(self, reference: AddressableReference, without: Collection[NodeId] = ()) -> NodeId:
+        """Return the owner of an actor, which is given to a node first if nobody has it, and to none of ``without``."""
+        # The nodes may change under a placement: then it is tried with those of now.
+        for _ in range(_PLACEMENTS):
+            owner = self.cached(reference)
+            if owner is not None:
+                self._owners.move_to_end(reference)
+                return owner
+            found = await self._place(reference, without)
+            if found is not None:
+                self._owners[reference] = found
+                return found[0]
+        raise self._nowhere(reference, f"{reference} found no place: the nodes that host it come and go")
+
+    def _hosts(self, reference: AddressableReference, without: Collection[NodeId]) -> list[NodeId]:
+        infos = [member.info for member in self._members]
+        return [info.id for info in infos if info.id not in without and can_host(info, reference, self._placement)]
+
+    async def _place(self, reference: AddressableReference, without: Collection[NodeId]) -> tuple[NodeId, int] | None:
+        """Return the owner with its lease, perhaps a new one; None when the nodes have changed under the placement."""
+        actor, members = self._keys.actor(reference), self._members
+        owner = choose(reference, self._hosts(reference, without))
+        member = None if owner is None else members.get(owner)
+        if member is None:
+            found = self._owner_in(first_pair(await self._client.range(actor)), reference)
+            if found is None:
+                await self._sync()  # a node may have joined that the watch has not told of yet
+                if not self._hosts(reference, without):
+                    raise self._nowhere(reference, f"no active node hosts the type of {reference}")
+            return found
+        node = self._keys.node(member.info.id)
+        try:
+            answer = await self._client.transact(place(actor, node, member))
+        except RpcError as error:
+            if error.status is Status.RESOURCE_EXHAUSTED:
+                # Under the alarm NOSPACE etcd rejects every transaction that might write, but it still serves reads.
+                found = self._owner_in(first_pair(await self._client.range(actor)), reference)
+                if found is not None:
+                    return found
+            if error.status is not Status.NOT_FOUND:
+                raise
+            members.gone(member)  # its lease has run out, and the watch will say so
+            return None
+        # Compare and swap: that nobody owns the actor, and that the node's key is as it was chosen by. Of two nodes
+        # that place the actor at once, one succeeds, and the other is told who it was.
+        if answer.succeeded:
+            return member.info.id, member.lease
+        there, changed = (first_pair(response.response_range) for response in answer.responses)
+        if there is None and changed is None:
+            members.gone(member)
+        elif there is None and changed is not None:
+            members.see(changed)
+        return self._owner_in(there, reference)
+
+    def _owner_in(self, pair: KeyValue | None, reference: AddressableReference) -> tuple[NodeId, int] | None:
+        if pair is None:
+            return None
+        owner = decode_owner(pair.value)
+        if owner is None:
+            self._complaints.tell(pair, "owner of an actor", "it names no node")
+            raise self._nowhere(reference, f"etcd does not say who has {reference}, but that somebody does")
+        return owner, pair.lease
+
+    def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
+        error = AddressableNotFound(reason)
+        # After an outage of etcd the nodes register one after the other, and the first question may come before the
+        # first of them. Of a type that nobody has ever hosted, waiting makes no actor.
+        error.retryable = reference.addressable_type in self._members.types
+        return error
+
+    # --- this node's own -------------------------------------------------------------------------
+
+    async def claim(self, reference: AddressableReference, incarnation: Incarnation) -> ActorClaim | None:
+        """Return the claim of this node on an actor that was given to it in this incarnation; None for any other.
+
+        To be asked while the actor does not run here.
+        """
+        # A release whose answer was lost may still be under way in etcd. Were the actor to run by the same claim again,
+        # it would free the key under it, and another node would run it too. Once it is released for certain, the key
+        # can only be a new one.
+        if reference in self._releases:
+            await self.release(reference, incarnation)
+        pair, offset = await self._read_claim(self._keys.actor(reference))
+        if pair is None or pair.lease != incarnation.lease:
+            return None
+        self._claims[reference] = pair.mod_revision
+        return ActorClaim(incarnation, offset + pair.mod_revision)
+
+    async def _read_claim(self, actor: bytes) -> tuple[KeyValue | None, int]:
+        """Return an actor's key and the offset of its fencing token, which is raised first if it is too low.
+
+        One transaction reads both: a former owner must not combine its old key with a newer offset.
+        """
+        seen, fence = self._level, self._keys.fence
+        pair, stored, revision = _unpacked(await self._client.transact(read_claim(actor, fence)))
+        if pair is None:
+            return None, 0
+        offset = decode_offset(stored.value)
+        raised = raised_offset(offset, revision, seen=seen, now=time.time())
+        # Nodes of 0.1.0 add no offset. While one is registered, the tokens of the others must not overtake its own.
+        in_use = offset or seen or all(member.adds_offset for member in self._members)
+        if raised is not None and in_use:
+            request = read_claim(actor, fence, offset=raised, revision=stored.mod_revision)
+            pair, stored, revision = _unpacked(await self._client.transact(request))
+            offset = decode_offset(stored.value)
+        if offset:
+            self._level = max(self._level, offset + revision)
+        return pair, offset
+
+    async def claims_are_lost(self) -> bool:
+        """Return whether the directory lacks a claim of this node, as it does when it was restored from a backup.
+
+        A backup lacks the end of the history, so it is enough to check the newest claim.
+        """
+        held = [(revision, one) for one, revision in self._claims.items() if one not in self._releases]
+        if not held:
+            return False
+        revision, reference = max(held, key=itemgetter(0))
+        pair = first_pair(await self._client.range(self._keys.actor(reference)))
+        still_held = self._claims.get(reference) == revision and reference not in self._releases
+        return still_held and (pair is None or pair.mod_revision != revision)
+
+    async def release(self, reference: AddressableReference, incarnation: Incarnation) -> None:
+        """Free an actor that this node owns."""
+        self._owners.pop(reference, None)
+        if reference not in self._claims and await self.claim(reference, incarnation) is None:
+            return
+        revision = self._releases[reference] = self._claims[reference]
+        await self._client.transact(release(self._keys.actor(reference), revision))
+        for known in (self._claims, self._releases):
+            if known.get(reference) == revision:
+                del known[reference]
+
+    def renounce(self) -> None:
+        """Forget all claims: the incarnation that they belong to has ended."""
+        self._claims.clear()
+        self._releases.clear()
+
+
+def _unpacked(answer: TxnResponse) -> tuple[KeyValue | None, KeyValue, int]:
+    """Return the actor's key, the offset's key (an empty one if it is missing) and the revision of a read_claim."""
+    pair, stored = (first_pair(response.response_range) for response in answer.responses[-2:])
+    return pair, stored or KeyValue(), revision_of(answer)

@@ -1,0 +1,58 @@
+"""Which node an actor goes to: rendezvous hashing among those that may have it. Pure, and the same on every node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import TYPE_CHECKING, TypeAlias
+
+from orbit_net.model import AddressableReference, NodeInfo, NodeStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from orbit_net.model import NodeId
+
+
+Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
+"""Whether a node that hosts the type of an actor may have this one. Must not block, and be the same on every node."""
+
+
+def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
+    """Return a placement that puts the actors of some types on nodes with certain tags only.
+
+    Example::
+
+        StaticNodeResolver(nodes, placement=by_tags({"Report": {"disk": "fast"}}))
+    """
+
+    def allows(reference: AddressableReference, info: NodeInfo) -> bool:
+        return info.capabilities.has_tags(required.get(reference.addressable_type, {}))
+
+    return allows
+
+
+def can_host(info: NodeInfo, reference: AddressableReference, placement: Placement | None = None) -> bool:
+    """Whether a node takes new actors of this type, and this one."""
+    capabilities = info.capabilities
+    return (
+        info.status is NodeStatus.ACTIVE
+        and reference.addressable_type in capabilities.addressable_types
+        and capabilities.max_addressables != 0
+        and (placement is None or placement(reference, info))
+    )
+
+
+def choose(reference: AddressableReference, nodes: Iterable[NodeId]) -> NodeId | None:
+    """Return the node with the highest hash of node and actor, or None of no nodes.
+
+    A node that leaves moves only its own actors, and evenly to the rest (Thaler and Ravishankar, *Using name-based
+    mappings to increase hit rates*, 1998).
+    """
+    # With the kind of its key: the text 42 and the number 42 are two actors.
+    actor = f"{reference.addressable_type}\0{type(reference.key).__name__}\0{reference.key}"
+    return max(nodes, key=lambda node: (_weight(f"{node}\0{actor}"), node), default=None)
+
+
+def _weight(text: str) -> bytes:
+    return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=8).digest()

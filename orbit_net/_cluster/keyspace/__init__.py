@@ -1,0 +1,1 @@
+"""An etcd-compatible key-value store, replicated by Raft."""

@@ -1,0 +1,169 @@
+"""Carrying out requests that change keys."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.comparison import holds
+from orbit_net._cluster.keyspace.core.key_range import bounds
+from orbit_net._cluster.keyspace.core.range_query import read_range
+from orbit_net._cluster.keyspace.core.refusals import KEY_NOT_FOUND
+from orbit_net._cluster.keyspace.core.versions import STEP
+from orbit_net.proto.etcdserverpb import (
+    DeleteRangeResponse,
+    PutResponse,
+    ResponseHeader,
+    ResponseOp,
+    TxnResponse,
+)
+from orbit_net.proto.mvccpb import KeyValue
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterable, Iterator
+
+    from orbit_net._cluster.keyspace.core.leases import Leases
+    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
+
+
+Result = TypeVar("Result")
+Steps: TypeAlias = "Generator[int, None, Result]"
+"""Work that can be suspended: yields the number of keys of each step, and returns the result."""
+
+
+def complete(steps: Steps[Result]) -> Result:
+    """Run all steps and return the result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+
+
+class Execution:
+    """Does what requests say to ``versions`` and ``leases``; nothing is done of one that is refused.
+
+    What it does is left open: :meth:`Versions.commit` makes a revision of it.
+    """
+
+    def __init__(self, versions: Versions, leases: Leases) -> None:
+        self._versions = versions
+        self._leases = leases
+
+    def put(self, request: PutRequest) -> PutResponse:
+        """Write one key. Raises :class:`GRPCError` if its lease, or what is to be kept of it, is not there."""
+        self._leases.check(request.lease)  # which etcd looks at first here, and last in a transaction
+        self._check_put(request)
+        return self._put(request)
+
+    def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
+        """Delete keys."""
+        start, end = bounds(request.key, request.range_end)
+        answer = DeleteRangeResponse()
+        while pairs := self._versions.range(start, end, limit=STEP):
+            self._delete(pairs)
+            answer.deleted += len(pairs)
+            if request.prev_kv:
+                answer.prev_kvs += pairs
+            yield len(pairs)
+        answer.header = self._header()
+        return answer
+
+    def delete_leased(self, lease: int) -> Steps[None]:
+        """Delete the keys of a lease."""
+        keys = yield from self._leases.sort_keys(lease)
+        while pairs := [self._versions.keys[key][-1] for key in islice(keys, STEP)]:
+            self._delete(pairs)
+            yield len(pairs)
+
+    def _delete(self, pairs: list[KeyValue]) -> None:
+        self._versions.delete([pair.key for pair in pairs])
+        for pair in pairs:
+            self._leases.detach(pair)
+
+    def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+        """Compare, and do one list of operations or the other. Raises :class:`GRPCError` as the operations do."""
+        branch = self._choose(request)
+        # Everything is compared and checked before anything is done, as in etcd; and there, writes come first.
+        for operation in branch.operations():
+            if operation.request_put is not None:
+                self._check_put(operation.request_put)
+        for operation in branch.operations():
+            reading = operation.request_range
+            if reading is not None and reading.revision:
+                self._versions.check(reading.revision)
+        answer = yield from self._do_all(branch)
+        answer.header = self._header()
+        return answer
+
+    def _header(self) -> ResponseHeader:
+        return ResponseHeader(revision=self._versions.revision + bool(self._versions.open))
+
+    def _check_put(self, request: PutRequest) -> None:
+        if (request.ignore_value or request.ignore_lease) and self._versions.get(request.key) is None:
+            raise GRPCError(*KEY_NOT_FOUND)
+        self._leases.check(request.lease)
+
+    def _put(self, request: PutRequest) -> PutResponse:
+        key, revision = request.key, self._versions.revision + 1
+        before = self._versions.get(key)
+        pair = KeyValue(
+            key=key,
+            create_revision=revision if before is None else before.create_revision,
+            mod_revision=revision,
+            version=1 if before is None else before.version + 1,
+            value=before.value if request.ignore_value and before is not None else request.value,
+            lease=before.lease if request.ignore_lease and before is not None else request.lease,
+        )
+        self._versions.record(pair)
+        self._leases.move(before, pair)
+        answer = PutResponse(header=ResponseHeader(revision=revision))
+        if request.prev_kv:
+            answer.prev_kv = before
+        return answer
+
+    # --- transactions ----------------------------------------------------------------------------
+
+    def _choose(self, request: TxnRequest) -> _Branch:
+        """Find out which operations will be done, those of transactions within included."""
+        succeeded = all(holds(self._versions, compare) for compare in request.compare)
+        operations = request.success if succeeded else request.failure
+        return _Branch(
+            succeeded,
+            [(one, None if one.request_txn is None else self._choose(one.request_txn)) for one in operations],
+        )
+
+    def _do_all(self, branch: _Branch) -> Steps[TxnResponse]:
+        answers = []
+        for operation, inner in branch.chosen:
+            answers.append((yield from self._do(operation, inner)))
+        return TxnResponse(header=ResponseHeader(), succeeded=branch.succeeded, responses=answers)
+
+    def _do(self, operation: RequestOp, inner: _Branch | None) -> Steps[ResponseOp]:
+        if inner is not None:
+            return ResponseOp(response_txn=(yield from self._do_all(inner)))
+        if operation.request_put is not None:
+            return ResponseOp(response_put=self._put(operation.request_put))
+        if operation.request_delete_range is not None:
+            return ResponseOp(response_delete_range=(yield from self.delete_range(operation.request_delete_range)))
+        assert operation.request_range is not None
+        return ResponseOp(response_range=read_range(self._versions, operation.request_range))
+
+
+@dataclass(slots=True)
+class _Branch:
+    """The half of a transaction that is done, with the same of each transaction within it."""
+
+    succeeded: bool
+    chosen: list[tuple[RequestOp, _Branch | None]]
+
+    def operations(self) -> Iterator[RequestOp]:
+        """Yield all operations that are no transactions, in order."""
+        for operation, inner in self.chosen:
+            inside: Iterable[RequestOp] = (operation,) if inner is None else inner.operations()
+            yield from inside

@@ -1,0 +1,73 @@
+"""Which leases there are, and which keys end with them."""
+
+from __future__ import annotations
+
+import heapq
+from typing import TYPE_CHECKING
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.refusals import LEASE_EXISTS, LEASE_NOT_FOUND
+from orbit_net._cluster.keyspace.core.versions import STEP
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterable, Iterator
+
+    from orbit_net.proto.mvccpb import KeyValue
+
+
+class Leases:
+    """What every node knows of leases: their seconds and their keys. When one runs out, the leader says."""
+
+    def __init__(self) -> None:
+        self.seconds: dict[int, int] = {}
+        """How long each lease lives without being prolonged."""
+        self._keys: dict[int, set[bytes]] = {}
+
+    def grant(self, lease: int, seconds: int) -> None:
+        """Make a lease. Raises :class:`GRPCError` where there is one of this number."""
+        if lease in self.seconds:
+            raise GRPCError(*LEASE_EXISTS)
+        self.seconds[lease] = seconds
+
+    def revoke(self, lease: int) -> None:
+        """End a lease that has no keys any more."""
+        del self.seconds[lease]
+
+    def check(self, lease: int) -> None:
+        """Raise :class:`GRPCError` if there is no such lease; 0 is none, and always right."""
+        if lease and lease not in self.seconds:
+            raise GRPCError(*LEASE_NOT_FOUND)
+
+    def keys(self, lease: int) -> Iterable[bytes]:
+        """Return the keys that end with a lease, sorted: every node deletes them in one order."""
+        return sorted(self._keys.get(lease, ()))
+
+    def sort_keys(self, lease: int) -> Generator[int, None, Iterator[bytes]]:
+        """Return the same as :meth:`keys`, sorting in steps. Yields the number of keys of each step."""
+        keys, runs = list(self._keys.get(lease, ())), []
+        for start in range(0, len(keys), STEP):
+            runs.append(sorted(keys[start : start + STEP]))
+            yield len(runs[-1])
+        return heapq.merge(*runs)
+
+    def move(self, before: KeyValue | None, after: KeyValue) -> None:
+        """Attach a key that has changed to its lease, and to no other."""
+        former = 0 if before is None else before.lease
+        if former == after.lease:
+            return
+        if before is not None:
+            self.detach(before)
+        if after.lease:
+            self._keys.setdefault(after.lease, set()).add(after.key)
+
+    def detach(self, pair: KeyValue) -> None:
+        """Detach a key from its lease, if it has one."""
+        if pair.lease:
+            keys = self._keys[pair.lease]
+            keys.discard(pair.key)
+            if not keys:
+                del self._keys[pair.lease]
+
+    def __repr__(self) -> str:
+        return f"<Leases, {len(self.seconds)} of them, {len(self._keys)} with keys>"

@@ -1,0 +1,96 @@
+"""Answers to a RangeRequest: chosen, sorted, cut off."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.keyspace.core.key_range import bounds
+from orbit_net.proto.etcdserverpb import (
+    RangeRequestSortOrder,
+    RangeRequestSortTarget,
+    RangeResponse,
+    ResponseHeader,
+)
+from orbit_net.proto.mvccpb import KeyValue
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net.proto.etcdserverpb import RangeRequest
+
+
+_SORTED_BY: Final[dict[RangeRequestSortTarget, Callable[[KeyValue], Any]]] = {
+    RangeRequestSortTarget.KEY: attrgetter("key"),
+    RangeRequestSortTarget.VERSION: attrgetter("version"),
+    RangeRequestSortTarget.CREATE: attrgetter("create_revision"),
+    RangeRequestSortTarget.MOD: attrgetter("mod_revision"),
+    RangeRequestSortTarget.VALUE: attrgetter("value"),
+}
+
+
+def read_range(versions: Versions, request: RangeRequest) -> RangeResponse:
+    """Read; raises :class:`GRPCError` for a revision that cannot be read.
+
+    What the present command has changed counts, unless a revision is asked for.
+    """
+    now = versions.revision + bool(versions.open)
+    answer = RangeResponse(header=ResponseHeader(revision=now))
+    revision = request.revision if request.revision > 0 else None
+    if revision is not None:
+        versions.check(revision)
+        if revision == now:
+            revision = None
+    if not request.range_end and revision is None:  # one key: most requests
+        pair = versions.get(request.key)
+        pairs = [] if pair is None else [pair]
+        answer.count = len(pairs)
+    else:
+        start, end = bounds(request.key, request.range_end)
+        answer.count = versions.count(start, end, revision)
+        pairs = [] if request.count_only else versions.range(start, end, revision, _limit(request))
+    if request.count_only:
+        return answer
+    pairs = _chosen(request, pairs)
+    if 0 < request.limit < len(pairs):
+        pairs, answer.more = pairs[: request.limit], True
+    answer.kvs = [_without_value(pair) for pair in pairs] if request.keys_only else pairs
+    return answer
+
+
+def _limit(request: RangeRequest) -> int | None:
+    """Return how many keys are needed: one more than asked for tells that there are more."""
+    chosen = request.min_mod_revision or request.max_mod_revision
+    chosen = chosen or request.min_create_revision or request.max_create_revision
+    if request.limit <= 0 or chosen or request.sort_order != RangeRequestSortOrder.NONE:
+        return None
+    return request.limit + 1
+
+
+def _chosen(request: RangeRequest, pairs: list[KeyValue]) -> list[KeyValue]:
+    if request.max_mod_revision:
+        pairs = [pair for pair in pairs if pair.mod_revision <= request.max_mod_revision]
+    if request.min_mod_revision:
+        pairs = [pair for pair in pairs if pair.mod_revision >= request.min_mod_revision]
+    if request.max_create_revision:
+        pairs = [pair for pair in pairs if pair.create_revision <= request.max_create_revision]
+    if request.min_create_revision:
+        pairs = [pair for pair in pairs if pair.create_revision >= request.min_create_revision]
+    # As they come, they are sorted by their keys. etcd sorts upwards whoever names only what to sort by.
+    order, target = request.sort_order, request.sort_target
+    descending = order == RangeRequestSortOrder.DESCEND
+    if (target != RangeRequestSortTarget.KEY or descending) and target in _SORTED_BY:
+        return sorted(pairs, key=_SORTED_BY[target], reverse=descending)
+    return pairs
+
+
+def _without_value(pair: KeyValue) -> KeyValue:
+    return KeyValue(
+        key=pair.key,
+        create_revision=pair.create_revision,
+        mod_revision=pair.mod_revision,
+        version=pair.version,
+        lease=pair.lease,
+    )

@@ -1,0 +1,100 @@
+"""Authorization and the mapping of failures to statuses, for every call of a key space."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.refusals import NOT_STARTED, STOPPED, TIMED_OUT
+from orbit_net._cluster.keyspace.leader_route import SENT_ON
+from orbit_net._cluster.raft.consensus import check_running
+from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
+from orbit_net.model import NodeId
+from orbit_net.security import MemberGate
+from orbit_net.server import Service
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from orbit_net.raft import RaftConsensus
+    from orbit_net.server import ServerStream
+
+
+_log: Final = logging.getLogger("orbit_net.raft")
+
+
+class Guard:
+    """Asks the ``authorize`` of a :class:`ClusterSecurity` about each call; without one, everybody may do everything.
+
+    What another member has sent on was asked about there, if that is certain to be a member. A node whose Raft does
+    not run serves nothing, and no failure of storage or consensus ends a call with UNKNOWN.
+    """
+
+    def __init__(self, consensus: RaftConsensus) -> None:
+        self._consensus = consensus
+        self.security = security = consensus.recognition.security
+        self._gate = MemberGate(None, None, security)
+
+    def around(
+        self, handle: Callable[[ServerStream[Any, Any]], Awaitable[None]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        """Return what handles a call if it may be made, and else ends it with PERMISSION_DENIED."""
+
+        async def allowed(stream: ServerStream[Any, Any]) -> None:
+            if self._gate.authorizes and not self._comes_from_member(stream):
+                reason = self._gate.authorize(stream, stream.peer)
+                if reason is not None:
+                    raise self._gate.refusal(stream.peer, reason)
+            try:
+                self._check_running()
+                await handle(stream)
+            except OutcomeUnknown as error:
+                raise GRPCError(*TIMED_OUT) from error
+            except (StorageError, RaftError, InternalError, DecodeError) as error:
+                self._check_running()  # the driver has logged why it stopped
+                _log.error("%s failed", stream.method, exc_info=True)
+                raise GRPCError(Status.INTERNAL, f"etcdserver: internal error ({type(error).__name__})") from error
+
+        return allowed
+
+    def _check_running(self) -> None:
+        try:
+            check_running(self._consensus)
+        except ConfigurationError as error:
+            raise GRPCError(*NOT_STARTED) from error
+        except RaftError as error:
+            raise GRPCError(*STOPPED) from error
+
+    def _comes_from_member(self, stream: ServerStream[Any, Any]) -> bool:
+        sender: Any = stream.metadata.get(SENT_ON)
+        if sender is None or self.security is None:
+            return False
+        try:
+            return self.security.proves(stream.peer, NodeId.parse(sender))
+        except ConfigurationError:
+            return False
+
+
+class Guarded(Service):
+    """A service whose calls pass a :class:`Guard`."""
+
+    def __init__(self, guard: Guard) -> None:
+        self._guard = guard
+
+    def _unary_unary(
+        self, method: Callable[[Any], Awaitable[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        return self._guard.around(super()._unary_unary(method))
+
+    def _unary_stream(
+        self, method: Callable[[Any], AsyncIterator[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        return self._guard.around(super()._unary_stream(method))
+
+    def _stream_stream(
+        self, method: Callable[[ServerStream[Any, Any]], Awaitable[None] | AsyncIterator[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        return self._guard.around(super()._stream_stream(method))

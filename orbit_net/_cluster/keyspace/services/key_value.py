@@ -1,0 +1,120 @@
+"""``etcdserverpb.KV``: keys are read and written."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.key_range import bounds
+from orbit_net._cluster.keyspace.core.refusals import NO_SPACE
+from orbit_net._cluster.keyspace.core.request_checks import check_key, check_put, check_txn, operations_of
+from orbit_net._cluster.keyspace.services.guard import Guarded
+from orbit_net.proto.etcdserverpb.services import KvBase, KvStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net.proto.etcdserverpb import (
+        CompactionRequest,
+        CompactionResponse,
+        DeleteRangeRequest,
+        DeleteRangeResponse,
+        PutRequest,
+        PutResponse,
+        RangeRequest,
+        RangeResponse,
+        TxnRequest,
+        TxnResponse,
+    )
+
+
+_EXPOSED: Final = "they may read and write all keys, among which may be who the nodes are"
+_LARGEST: Final = 100_000
+"""Keys of an answer: as many as our clients take in one message, which is written in a tenth of a second."""
+
+
+class KeyValueService(Guarded, KvBase):
+    """Reads and writes ``keyspace``: linearizable, but for reads that are ``serializable``, which this node answers."""
+
+    def __init__(self, guard: Guard, keyspace: Keyspace, route: LeaderRoute, members: MemberList, most: int) -> None:
+        super().__init__(guard)
+        self.exposed = None if guard.security is not None else _EXPOSED
+        """What a server warns of that strangers can reach."""
+        self._keyspace = keyspace
+        self._route = route
+        self._members = members
+        self._most = most
+
+    async def range(self, request: RangeRequest) -> RangeResponse:
+        """Read keys."""
+        check_key(request)
+        self._check_size(request)
+        if request.serializable:
+            await self._route.wait_consistent()
+            return self._members.sign(self._keyspace.range(request))
+        return await self._route.read(
+            lambda: self._keyspace.range(request), lambda channel, options: KvStub(channel).range(request, **options)
+        )
+
+    async def put(self, request: PutRequest) -> PutResponse:
+        """Write a key."""
+        check_put(request)
+        self._check_space()
+        return await self._route.propose(request, lambda channel, options: KvStub(channel).put(request, **options))
+
+    async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
+        """Delete keys."""
+        check_key(request)
+        self._check_deletion(request)
+        return await self._route.propose(
+            request, lambda channel, options: KvStub(channel).delete_range(request, **options)
+        )
+
+    async def txn(self, request: TxnRequest) -> TxnResponse:
+        """Compare and act in one step."""
+        check_txn(request)
+        operations = list(operations_of(request))
+        if all(operation.request_range is not None for operation in operations):
+            # One that only compares says nothing of what it may see: the newest, then.
+            ranges = [operation.request_range for operation in operations if operation.request_range is not None]
+            if ranges and all(one.serializable for one in ranges):
+                await self._route.wait_consistent()
+                return self._members.sign(self._keyspace.read_only_txn(request))
+            return await self._route.read(
+                lambda: self._keyspace.read_only_txn(request),
+                lambda channel, options: KvStub(channel).txn(request, **options),
+            )
+        for operation in operations:
+            if operation.request_delete_range is not None:
+                self._check_deletion(operation.request_delete_range)
+        if any(operation.request_put is not None for operation in operations):
+            self._check_space()
+        return await self._route.propose(request, lambda channel, options: KvStub(channel).txn(request, **options))
+
+    async def compact(self, request: CompactionRequest) -> CompactionResponse:
+        """Forget what was before a revision."""
+        return await self._route.propose(request, lambda channel, options: KvStub(channel).compact(request, **options))
+
+    def _check_size(self, request: RangeRequest) -> None:
+        """Refuse what would keep this node from everything else for so long that the others take it for lost."""
+        if request.range_end and not request.count_only and not 0 < request.limit <= _LARGEST:
+            count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
+            if count > _LARGEST:
+                text = f"etcdserver: {count} keys are too many for one answer; ask for at most {_LARGEST} by a limit"
+                raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
+
+    def _check_deletion(self, request: DeleteRangeRequest) -> None:
+        """Reject a deletion whose response would have more keys than that of a read may."""
+        if request.prev_kv and request.range_end:
+            count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
+            if count > _LARGEST:
+                text = f"etcdserver: {count} keys are too many for one answer; delete them without prev_kv"
+                raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
+
+    def _check_space(self) -> None:
+        if self._keyspace.versions.size > self._most:
+            raise GRPCError(*NO_SPACE)

@@ -1,0 +1,133 @@
+"""``etcdserverpb.Lease``: keys live as long as somebody says that he does."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.refusals import LEASE_TOO_LONG, TIMED_OUT
+from orbit_net._cluster.keyspace.services.guard import Guarded
+from orbit_net._rpc.server.call import outside_stream_limit
+from orbit_net.proto.etcdserverpb import (
+    LeaseGrantRequest,
+    LeaseKeepAliveResponse,
+    LeaseLeasesResponse,
+    LeaseStatus,
+    LeaseTimeToLiveResponse,
+    ResponseHeader,
+)
+from orbit_net.proto.etcdserverpb.services import LeaseBase, LeaseStub
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.lessor import Lessor
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net.client import CallOptions, Channel
+    from orbit_net.proto.etcdserverpb import (
+        LeaseGrantResponse,
+        LeaseKeepAliveRequest,
+        LeaseLeasesRequest,
+        LeaseRevokeRequest,
+        LeaseRevokeResponse,
+        LeaseTimeToLiveRequest,
+    )
+    from orbit_net.server import ServerStream
+
+
+_LONGEST: Final = 9_000_000_000
+"""Seconds of a lease at most, as in etcd."""
+
+
+class LeaseService(Guarded, LeaseBase):
+    """Grants, prolongs and ends leases; ``lessor`` has the clock, if this node leads."""
+
+    def __init__(
+        self,
+        guard: Guard,
+        keyspace: Keyspace,
+        route: LeaderRoute,
+        members: MemberList,
+        lessor: Lessor,
+        *,
+        least: int,
+        random: Random,
+    ) -> None:
+        super().__init__(guard)
+        self._keyspace = keyspace
+        self._route = route
+        self._members = members
+        self._lessor = lessor
+        self._least = least
+        self._random = random
+
+    async def lease_grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
+        """Make a lease, with a number of its own if it is given none."""
+        if request.ttl > _LONGEST:
+            raise GRPCError(*LEASE_TOO_LONG)
+        # Here and not where it is applied: all nodes have to make the same lease.
+        number = request.id or 1 + self._random.getrandbits(62)
+        request = LeaseGrantRequest(ttl=max(request.ttl, self._least), id=number)
+        return await self._route.propose(
+            request, lambda channel, options: LeaseStub(channel).lease_grant(request, **options)
+        )
+
+    async def lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
+        """End a lease, and delete its keys."""
+        return await self._route.propose(
+            request, lambda channel, options: LeaseStub(channel).lease_revoke(request, **options)
+        )
+
+    async def lease_keep_alive(self, stream: ServerStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
+        """Prolong leases, one after the other."""
+        with outside_stream_limit(stream):
+            async for request in stream:
+                await stream.send_message(await self._keep_alive(request))
+
+    async def _keep_alive(self, request: LeaseKeepAliveRequest) -> LeaseKeepAliveResponse:
+        async def here() -> LeaseKeepAliveResponse:
+            seconds = await self._lessor.renew(request.id)
+            return LeaseKeepAliveResponse(header=self._header(), id=request.id, ttl=seconds)
+
+        async def there(channel: Channel, options: CallOptions) -> LeaseKeepAliveResponse:
+            answers = [answer async for answer in LeaseStub(channel).lease_keep_alive([request], **options)]
+            if not answers:
+                raise GRPCError(*TIMED_OUT)
+            return answers[0]
+
+        return await self._route.lead(here, there)
+
+    async def lease_time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
+        """Tell how long a lease has to live."""
+
+        async def here() -> LeaseTimeToLiveResponse:
+            remaining = await self._lessor.remaining(request.id)
+            await self._route.wait_consistent()
+            answer = LeaseTimeToLiveResponse(header=self._header(), id=request.id, ttl=-1)
+            leases = self._keyspace.leases
+            if remaining is not None and request.id in leases.seconds:
+                answer.ttl, answer.granted_ttl = remaining, leases.seconds[request.id]
+                answer.keys = list(leases.keys(request.id)) if request.keys else []
+            return answer
+
+        return await self._route.lead(
+            here, lambda channel, options: LeaseStub(channel).lease_time_to_live(request, **options)
+        )
+
+    async def lease_leases(self, request: LeaseLeasesRequest) -> LeaseLeasesResponse:
+        """List the leases."""
+
+        def read() -> LeaseLeasesResponse:
+            leases = [LeaseStatus(id=lease) for lease in sorted(self._keyspace.leases.seconds)]
+            return LeaseLeasesResponse(header=self._header(), leases=leases)
+
+        return await self._route.read(
+            read, lambda channel, options: LeaseStub(channel).lease_leases(request, **options)
+        )
+
+    def _header(self) -> ResponseHeader:
+        return self._members.header(self._keyspace.revision)

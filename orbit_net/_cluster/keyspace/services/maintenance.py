@@ -1,0 +1,137 @@
+"""``etcdserverpb.Maintenance``: what those who run a member need."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from anyio.lowlevel import checkpoint
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.backup import with_checksum
+from orbit_net._cluster.keyspace.core.refusals import BAD_TRANSFEREE, NO_LEADER
+from orbit_net._cluster.keyspace.member_list import number_of
+from orbit_net._cluster.keyspace.services.guard import Guarded
+from orbit_net.errors import ProposalDropped
+from orbit_net.model import NodeId
+from orbit_net.proto.etcdserverpb import (
+    AlarmMember,
+    AlarmRequestAlarmAction,
+    AlarmResponse,
+    AlarmType,
+    DefragmentResponse,
+    MoveLeaderResponse,
+    SnapshotResponse,
+    StatusResponse,
+)
+from orbit_net.proto.etcdserverpb.services import MaintenanceBase, MaintenanceStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net.proto.etcdserverpb import (
+        AlarmRequest,
+        DefragmentRequest,
+        MoveLeaderRequest,
+        ResponseHeader,
+        SnapshotRequest,
+        StatusRequest,
+    )
+    from orbit_net.raft import RaftConsensus
+
+
+_HANDOVERS: Final = 5
+"""Tries to hand leadership over, each as long as an election timeout."""
+_VERSION: Final = "3.4.0"
+"""The etcd whose interface this is; clients refuse what is older than they know."""
+
+
+class MaintenanceService(Guarded, MaintenanceBase):
+    """Tells how this member is, and what it holds; and has the leader hand over."""
+
+    def __init__(
+        self,
+        guard: Guard,
+        consensus: RaftConsensus,
+        keyspace: Keyspace,
+        route: LeaderRoute,
+        members: MemberList,
+        *,
+        max_size: int,
+    ) -> None:
+        super().__init__(guard)
+        self._consensus = consensus
+        self._keyspace = keyspace
+        self._route = route
+        self._members = members
+        self._most = max_size
+
+    def _header(self) -> ResponseHeader:
+        return self._members.header(self._keyspace.revision)
+
+    async def status(self, request: StatusRequest) -> StatusResponse:
+        """Tell how this member is."""
+        raft, size = self._consensus.status(), self._keyspace.versions.size
+        return StatusResponse(
+            header=self._header(),
+            version=_VERSION,
+            db_size=size,
+            db_size_in_use=size,
+            leader=0 if raft.leader is None else number_of(NodeId.parse(raft.leader)),
+            raft_index=raft.commit,
+            raft_term=raft.term,
+            raft_applied_index=raft.applied,
+            errors=[NO_LEADER[1]] if raft.leader is None else [],
+            is_learner=str(self._consensus.node_id) in raft.membership.learners,
+        )
+
+    async def move_leader(self, request: MoveLeaderRequest) -> MoveLeaderResponse:
+        """Have the leader hand over to another member."""
+
+        async def here() -> MoveLeaderResponse:
+            target = self._members.find(request.target_id)
+            if target is None:
+                raise GRPCError(*BAD_TRANSFEREE)
+            if target != self._consensus.node_id:
+                await self._hand_over(target)
+            return MoveLeaderResponse(header=self._header())
+
+        return await self._route.lead(
+            here, lambda channel, options: MaintenanceStub(channel).move_leader(request, **options)
+        )
+
+    async def _hand_over(self, target: NodeId) -> None:
+        """Hand over; on a busy machine an election timeout may be too short for that, so it is tried again."""
+        reason = None
+        for _ in range(_HANDOVERS):
+            try:
+                await self._consensus.transfer_leadership(target)
+            except ProposalDropped as error:
+                reason = error
+            else:
+                return
+        raise GRPCError(*BAD_TRANSFEREE) from reason
+
+    async def snapshot(self, request: SnapshotRequest) -> AsyncIterator[SnapshotResponse]:
+        """Send all that this member holds now; :func:`~orbit_net.keyspace.read_backup` reads it."""
+        header = self._header()
+        for piece in with_checksum(self._keyspace.snapshot_pieces()):
+            yield SnapshotResponse(header=header, blob=piece)
+            await checkpoint()
+
+    async def defragment(self, request: DefragmentRequest) -> DefragmentResponse:
+        """Do nothing: there is no file that would become smaller."""
+        return DefragmentResponse(header=self._header())
+
+    async def alarm(self, request: AlarmRequest) -> AlarmResponse:
+        """Tell that this member is full; the alarm ends by itself when keys are deleted and their past forgotten."""
+        if request.action == AlarmRequestAlarmAction.ACTIVATE:
+            raise GRPCError(Status.UNIMPLEMENTED, "alarms are raised by what is wrong, and not by a request")
+        alarms = []
+        if self._keyspace.versions.size > self._most and request.alarm in (AlarmType.NONE, AlarmType.NOSPACE):
+            alarms.append(AlarmMember(member_id=self._members.number, alarm=AlarmType.NOSPACE))
+        return AlarmResponse(header=self._header(), alarms=alarms)

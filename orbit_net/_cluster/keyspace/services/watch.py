@@ -1,0 +1,52 @@
+"""``etcdserverpb.Watch``: what happens to keys is told."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.keyspace.services.guard import Guarded
+from orbit_net._cluster.keyspace.watch_stream import WatchStream
+from orbit_net._rpc.server.call import outside_stream_limit
+from orbit_net.proto.etcdserverpb.services import WatchBase
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net._cluster.keyspace.core.watches import Watches
+    from orbit_net._cluster.keyspace.leader_news import LeaderNews
+    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net.proto.etcdserverpb import WatchRequest, WatchResponse
+    from orbit_net.server import ServerStream
+
+
+class WatchService(Guarded, WatchBase):
+    """Tells what this node applies. With ``hasleader`` in its metadata, a call ends when the node has lost the leader.
+
+    Without that, the watches of a member that is cut off from the others are silent.
+    """
+
+    def __init__(
+        self,
+        guard: Guard,
+        keyspace: Keyspace,
+        watches: Watches,
+        members: MemberList,
+        route: LeaderRoute,
+        news: LeaderNews,
+        progress_interval: float,
+    ) -> None:
+        super().__init__(guard)
+        self._keyspace = keyspace
+        self._watches = watches
+        self._members = members
+        self._route = route
+        self._news = news
+        self._interval = progress_interval
+
+    async def watch(self, stream: ServerStream[WatchRequest, WatchResponse]) -> None:
+        """Tell news until the client has enough."""
+        guards = [self._news.until_lost] if stream.metadata.get("hasleader") == "true" else []
+        watches = WatchStream(stream, self._keyspace, self._watches, self._members, self._route, self._interval)
+        with outside_stream_limit(stream):
+            await watches.run(self._news.until_stopped, *guards)

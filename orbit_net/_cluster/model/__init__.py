@@ -1,0 +1,1 @@
+"""Value types of the cluster (IDs, references, leases, messages) and their protobuf converters."""

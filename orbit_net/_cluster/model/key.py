@@ -1,0 +1,122 @@
+"""The key of an actor among the actors of its type."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from orbit_net._base.deprecation import MISSING, RenamedMember, take_renamed
+from orbit_net._base.public import set_module
+from orbit_net.errors import ConfigurationError
+
+MAX_KEY: Final = 2_048
+"""Characters of a key that nodes take from each other: as long as a URL may be, and short enough to be remembered."""
+
+_NO_KEY_TEXT: Final = "no-key"
+
+
+def _init(self: Any, key: Any = MISSING, **old: Any) -> None:
+    """Initialize a key as its dataclass would, and accept the deprecated keyword ``value``."""
+    if old or key is MISSING:
+        key = take_renamed(type(self).__name__, "value", "key", key, old)
+    object.__setattr__(self, "key", key)
+    self.__post_init__()
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class StringKey:
+    """A key that is text; an empty one is a key as well."""
+
+    key: str
+
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.key, str):
+            raise ConfigurationError(f"StringKey.key is {self.key!r}; it must be text")
+
+    def __str__(self) -> str:
+        return self.key
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class Int32Key:
+    """A key that is a number from -2³¹ to 2³¹ - 1."""
+
+    key: int
+
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
+
+    def __post_init__(self) -> None:
+        _check_integer("Int32Key", self.key, 31)
+
+    def __str__(self) -> str:
+        return str(self.key)
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class Int64Key:
+    """A key that is a number from -2⁶³ to 2⁶³ - 1."""
+
+    key: int
+
+    value = RenamedMember("key")
+
+    if not TYPE_CHECKING:
+        __init__ = _init
+
+    def __post_init__(self) -> None:
+        _check_integer("Int64Key", self.key, 63)
+
+    def __str__(self) -> str:
+        return str(self.key)
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class NoKey:
+    """The key of a type that has a single actor; its text is ``no-key``, as in Orbit's transactions."""
+
+    def __str__(self) -> str:
+        return _NO_KEY_TEXT
+
+
+Key: TypeAlias = StringKey | Int32Key | Int64Key | NoKey
+"""One of the four kinds of key. Keys of different kinds differ, even where their text is the same."""
+
+
+def key_of(value: Key | str | int | None) -> Key:
+    """Return the key that a plain value means: text, a number (64 bits), or None for :class:`NoKey`."""
+    match value:
+        case None:
+            return NoKey()
+        case str():
+            return StringKey(value)
+        # Before ``int``, of which it is a kind.
+        case bool():
+            raise ConfigurationError(f"the key is {value!r}; it must be text, a number, None or a Key")
+        case int():
+            return Int64Key(value)
+        case StringKey() | Int32Key() | Int64Key() | NoKey():
+            return value
+    raise ConfigurationError(f"the key is {value!r}; it must be text, a number, None or a Key")
+
+
+def key_from_text(text: str) -> Key:
+    """Read a key as a transaction carries it: ``no-key`` is :class:`NoKey`, all else is text, for the kind is lost."""
+    return NoKey() if text == _NO_KEY_TEXT else StringKey(text)
+
+
+def _check_integer(name: str, value: object, bits: int) -> None:
+    # Not ``isinstance``: True would be the actor 1.
+    if type(value) is not int or not -(1 << bits) <= value < 1 << bits:
+        raise ConfigurationError(f"{name}.key is {value!r}; it must be a whole number of {bits + 1} bits")

@@ -1,0 +1,50 @@
+"""The names of actors."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from orbit_net._base.public import set_module
+from orbit_net._cluster.model.key import Int32Key, Int64Key, NoKey, StringKey
+from orbit_net._cluster.model.known_hash import Hashed
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.model.key import Key
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class AddressableReference(Hashed):
+    """One actor: its type and its key. ``str`` gives ``type/key``, for people."""
+
+    addressable_type: str
+    key: Key
+
+    def __post_init__(self) -> None:
+        if not self.addressable_type:
+            raise ConfigurationError("an addressable reference needs a type that is not empty")
+        if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
+            raise ConfigurationError(f"the key of {self.addressable_type} is {self.key!r}; it must be a Key")
+
+    def __hash__(self) -> int:
+        try:
+            return self._hash
+        except AttributeError:
+            return self._hash_of((self.addressable_type, self.key))
+
+    def __str__(self) -> str:
+        return f"{self.addressable_type}/{self.key}"
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class NamespacedAddressableReference:
+    """One actor within one namespace of a cluster."""
+
+    namespace: str
+    addressable_reference: AddressableReference
+
+    def __str__(self) -> str:
+        return f"{self.namespace}:{self.addressable_reference}"

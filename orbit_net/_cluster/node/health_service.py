@@ -1,0 +1,52 @@
+"""``orbit.shared.HealthService`` over a registry."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.services.health.answer import one_status, status_changes
+from orbit_net._rpc.services.health.registry import OVERALL, HealthRegistry, ServingStatus
+from orbit_net.proto.orbit.shared import HealthCheckRequest, HealthCheckResponse, HealthCheckResponseServingStatus
+from orbit_net.proto.orbit.shared.services import HealthServiceBase
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+
+_ORBIT: Final = "orbit"
+"""The service name that Orbit's clients ask for."""
+
+
+@set_module("orbit_net.health")
+class OrbitHealthService(HealthServiceBase):
+    """What the nodes of a cluster ask each other.
+
+    ``registry`` is shared with a :class:`GrpcHealthService` so that both tell the same; without one it makes its own.
+    The service ``orbit`` is registered as SERVING unless the registry already knows it. When its server drains, every
+    service is NOT_SERVING, and watches end with that.
+    """
+
+    def __init__(self, registry: HealthRegistry | None = None) -> None:
+        self.registry = HealthRegistry() if registry is None else registry
+        if self.registry.get(_ORBIT) is None:
+            self.registry.set(_ORBIT, ServingStatus.SERVING)
+
+    async def set_serving_status(self, status: ServingStatus) -> None:
+        """Set the status of the node: of the whole server and of the service ``orbit``."""
+        self.registry.set(OVERALL, status)
+        self.registry.set(_ORBIT, status)
+
+    async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
+        """Answer with the status now; NOT_FOUND for a service that is not registered."""
+        return _response(one_status(self.registry, request.service))
+
+    async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
+        """Send the status now and after each change; SERVICE_UNKNOWN while it is not registered."""
+        async with status_changes(self.registry, request.service) as statuses:
+            async for status in statuses:
+                yield _response(status)
+
+
+def _response(status: ServingStatus) -> HealthCheckResponse:
+    return HealthCheckResponse(status=HealthCheckResponseServingStatus(status.value))

@@ -1,0 +1,146 @@
+"""The file format of a cluster backup.
+
+A file is the line ``orbit-net backup 1``, whose number is the format; ``StatePart`` messages, each after its length in
+four bytes, little-endian; a length of zero; and the SHA-256 of all that.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+from orbit_net._cluster.node.homes.encoding import decode_states, view_from_proto
+from orbit_net.codec import Codec
+from orbit_net.errors import DecodeError
+from orbit_net.keyspace import Keyspace, read_backup
+from orbit_net.proto.orbit.node import SnapshotHead, StatePart
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from pathlib import Path
+
+    from orbit_net.model import AddressableReference, NodeId
+
+
+_HEADER: Final = b"orbit-net backup 1\n"
+_ANY_HEADER: Final = re.compile(rb"orbit-net backup \d+\n")
+_LENGTH: Final = 4
+_CHECKSUM: Final = 32
+_PIECE: Final = 1_048_576
+_codec: Final = Codec()
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """The transactional state of one node."""
+
+    node: NodeId
+    shards: frozenset[NodeId]
+    states: Mapping[AddressableReference, str]
+
+
+@dataclass(slots=True)
+class Backup:
+    """The content of a backup file.
+
+    Args:
+        checksum: Identifies the file.
+        sections: The nodes that had shards; none in a snapshot of the key space alone.
+        raft: Describes the snapshot of Raft's state machine, if the cluster had one.
+        keyspace: That state machine, if it is the key space.
+        snapshot: Its snapshot otherwise.
+    """
+
+    checksum: bytes
+    sections: list[Section] = field(default_factory=list)
+    raft: SnapshotHead | None = None
+    keyspace: Keyspace | None = None
+    snapshot: list[bytes] = field(default_factory=list)
+
+    @property
+    def shards(self) -> frozenset[NodeId]:
+        """All shards."""
+        return frozenset(shard for section in self.sections for shard in section.shards)
+
+
+class BackupWriter:
+    """Writes a backup into an open file."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self.size = 0
+        self._file = file
+        self._digest = sha256()
+        self._write(_HEADER)
+
+    def add(self, part: StatePart) -> None:
+        """Write a part that is not empty."""
+        data = _codec.encode(part, StatePart)
+        self._write(len(data).to_bytes(_LENGTH, "little") + data)
+
+    def finish(self) -> None:
+        """Write the end and the checksum."""
+        self._write(bytes(_LENGTH))
+        self._write(self._digest.digest())
+
+    def _write(self, data: bytes) -> None:
+        self._digest.update(data)
+        self.size += self._file.write(data)
+
+
+def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: None) -> Backup:
+    """Verify and read a cluster backup, or a snapshot of the key space. ``progress`` gets the bytes read so far.
+
+    Raises :class:`OSError`, and :class:`DecodeError` for a file that is damaged, of a newer format, or no backup.
+    """
+    size = path.stat().st_size - _CHECKSUM
+    with path.open("rb") as file:
+        header = file.readline(64)
+        file.seek(max(0, size))
+        backup = Backup(file.read())
+        if not _ANY_HEADER.fullmatch(header):
+            backup.raft, backup.keyspace = SnapshotHead(keyspace=True), read_backup(path)
+            return backup
+        if header != _HEADER:
+            raise DecodeError(f"{path} has a newer format: use the version of orbit_net that wrote it")
+        file.seek(0)
+        digest = sha256()
+        for start in range(0, size, _PIECE):
+            digest.update(file.read(min(_PIECE, size - start)))
+        if digest.digest() != backup.checksum:
+            raise DecodeError(f"{path} was cut or changed: its checksum is wrong")
+        file.seek(len(header))
+        _collect(backup, _parts(file, progress))
+    return backup
+
+
+def _parts(file: BinaryIO, progress: Callable[[int], None]) -> Iterator[StatePart]:
+    while length := int.from_bytes(file.read(_LENGTH), "little"):
+        yield _codec.decode(file.read(length), StatePart)
+        progress(file.tell())
+
+
+def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
+    views, chunks = [], list[list[bytes]]()
+    for part in parts:
+        if part.view is not None:
+            views.append(view_from_proto(part.view))
+            chunks.append([])
+        elif part.raft is not None:
+            backup.raft = part.raft
+        elif part.records and chunks:
+            chunks[-1].append(part.records)
+        else:
+            backup.snapshot.append(part.snapshot)
+    for view, records in zip(views, chunks, strict=True):
+        if shards := view.shards_on(view.node):  # a removed node still has outdated states
+            backup.sections.append(Section(view.node, shards, decode_states(records).states))
+    stored = sorted(shard for section in backup.sections for shard in section.shards)
+    if not views or any(sorted(view.homes) != stored for view in views):
+        raise DecodeError("the backup does not hold each shard exactly once: the nodes disagreed about their homes")
+    if backup.raft is not None and backup.raft.keyspace:
+        backup.keyspace = Keyspace()
+        for _ in backup.keyspace.restore_pieces(iter(backup.snapshot)):
+            pass
+        backup.snapshot = []

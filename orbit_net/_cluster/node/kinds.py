@@ -1,0 +1,431 @@
+"""What the value of a key may be: as a program gives it, as TOML has it, and as the text of a variable."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from fractions import Fraction
+from typing import Any, Final, Protocol
+
+from orbit_net._base.validation import shown
+from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net.errors import ConfigurationError
+from orbit_net.net import parse_address
+
+_log = logging.getLogger("orbit_net.node")
+
+_TIMES: Final[Mapping[str, Fraction | int]] = {
+    "us": Fraction(1, 10**6),
+    "ms": Fraction(1, 1_000),
+    "s": 1,
+    "m": 60,
+    "h": 3_600,
+    "d": 86_400,
+}
+_SIZES: Final = {"b": 1} | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgt", 1)
+    for suffix, base in (("", 1_000), ("b", 1_000), ("i", 1_024), ("ib", 1_024))
+}
+"""Units in lower case. As in Kubernetes, ``M`` and ``MB`` are decimal, and ``Mi`` and ``MiB`` binary."""
+_QUANTITY: Final = re.compile(r"(\d{1,30}(?:\.\d{1,30})?) ?([A-Za-z]+) ?")
+_FLAGS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_SYNONYMS: Final = {"warn": "warning"}
+_LARGEST: Final = 2**63 - 1
+"""The largest integer of TOML."""
+
+
+class InvalidVariable(Exception):
+    """The text of a variable is ambiguous. The message continues a sentence that starts with the key."""
+
+
+class WrongValue(Exception):
+    """A value, or the ``item`` of one (``.b``, ``[1]``), is not what is ``allowed``."""
+
+    def __init__(self, value: Any, allowed: str, item: str = "") -> None:
+        super().__init__(value, allowed, item)
+        self.value = value
+        self.allowed = allowed
+        self.item = item
+
+
+class ValueKind(Protocol):
+    """What a value may be."""
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed, after "it must be"."""
+
+    def read(self, value: Any) -> Any:
+        """Return the value as the settings have it. Raises :class:`WrongValue`."""
+
+    def parse(self, text: str) -> Any:
+        """Return what TOML would have for the text of a variable; :meth:`read` refuses what makes no sense.
+
+        Raises :class:`InvalidVariable` for what only a variable can get wrong.
+        """
+
+
+@dataclass(frozen=True, slots=True)
+class Text:
+    """Text that is not empty, and that ``check`` does not refuse with a :class:`ConfigurationError`."""
+
+    allowed: str = "text that is not empty"
+    check: Callable[[str], object] | None = None
+
+    def read(self, value: Any) -> str:
+        """Return the text."""
+        if not isinstance(value, str) or not value:
+            raise WrongValue(value, self.allowed)
+        if self.check is not None:
+            try:
+                self.check(value)
+            except ConfigurationError:
+                raise WrongValue(value, self.allowed) from None
+        return value
+
+    def parse(self, text: str) -> str:
+        """Return the text without a line ending."""
+        return text.rstrip("\r\n")
+
+
+@dataclass(frozen=True, slots=True)
+class Secret(Text):
+    """Text that nobody is shown."""
+
+    def parse(self, text: str) -> str:
+        """Return the text without the CR that an env file from Windows leaves."""
+        return text.rstrip("\r")
+
+
+def is_secret(kind: ValueKind) -> bool:
+    """Whether nobody is shown values of this kind, right or wrong."""
+    return isinstance(getattr(kind, "item", kind), Secret)
+
+
+@dataclass(frozen=True, slots=True)
+class FilePath(Text):
+    """The path of a file or folder; in a file, from the folder that the file is in. ``~`` is the home folder."""
+
+    allowed: str = "a path"
+
+    def read(self, value: Any) -> str:
+        """Return the path as text."""
+        path = Text.read(self, os.fspath(value) if isinstance(value, os.PathLike) else value)
+        if "\0" in path:
+            raise WrongValue(value, self.allowed)
+        if "-----BEGIN " in path:  # paths are printed, and this may be a key
+            raise WrongValue(value, "the path of a file, not its content")
+        return _unless_in_use(path, os.path.expanduser(path))
+
+    def parse(self, text: str) -> str:
+        """Return the path without a line ending."""
+        return _unless_in_use(text, Text.parse(self, text))
+
+    @staticmethod
+    def beside(folder: str, value: Any) -> Any:
+        """Return a path as seen from ``folder``; names in colons, as ``:memory:``, are none."""
+        if not isinstance(value, str) or not value or value[0] == ":" or "\0" in value:
+            return value
+        return _unless_in_use(os.path.join(folder, value), os.path.join(folder, os.path.expanduser(value)))
+
+
+def _unless_in_use(literal: str, meant: str) -> str:
+    """Return the path that is ``meant``, unless the ``literal`` one exists: earlier releases stored data there."""
+    if literal == meant or not os.path.exists(literal):
+        return meant
+    _log.warning("using %r because it exists; move it to %r if that was meant", literal, meant)
+    return literal
+
+
+@dataclass(frozen=True, slots=True)
+class HostPort:
+    """An address: one to connect to, or with ``listening`` one to listen on."""
+
+    listening: bool = False
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return "host:port, or unix:/path" if self.listening else "host:port"
+
+    def read(self, value: Any) -> str:
+        """Return the address."""
+        try:
+            address = parse_address(value)
+        except ConfigurationError:
+            raise WrongValue(value, self.allowed) from None
+        if not self.listening and not (isinstance(address, TcpAddress) and address.port):
+            raise WrongValue(value, self.allowed)
+        return str(value)
+
+    def parse(self, text: str) -> str:
+        """Return the text without surrounding white space."""
+        return text.strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """One of some words."""
+
+    words: tuple[str, ...]
+
+    @property
+    def allowed(self) -> str:
+        """The words."""
+        return f"{', '.join(map(repr, self.words[:-1]))} or {self.words[-1]!r}"
+
+    def read(self, value: Any) -> str:
+        """Return the word, which may be given in any case; a version such as 1.3 also as a number."""
+        word = str(value).lower() if isinstance(value, str | float) else ""
+        word = _SYNONYMS.get(word, word)
+        if word not in self.words:
+            raise WrongValue(value, self.allowed)
+        return word
+
+    def parse(self, text: str) -> str:
+        """Return the text without surrounding white space."""
+        return text.strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Flag:
+    """True or false; also yes or no, on or off, 1 or 0."""
+
+    allowed: str = "true or false"
+
+    def read(self, value: Any) -> bool:
+        """Return the flag."""
+        if isinstance(value, int) and value in (0, 1):
+            return bool(value)
+        if not isinstance(value, str) or value.lower() not in _FLAGS:
+            raise WrongValue(value, self.allowed)
+        return _FLAGS[value.lower()]
+
+    def parse(self, text: str) -> Any:
+        """Return the text without surrounding white space."""
+        return text.strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """A whole number of at least ``least``."""
+
+    least: int = 1
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"an integer of at least {self.least}"
+
+    def read(self, value: Any) -> int:
+        """Return the number."""
+        if not isinstance(value, int) or isinstance(value, bool) or value < self.least:
+            raise WrongValue(value, self.allowed)
+        if value > _LARGEST:
+            raise WrongValue(value, f"at most {_LARGEST}")
+        return value
+
+    def parse(self, text: str) -> Any:
+        """Read the number."""
+        text = text.strip()
+        return int(text) if text.isascii() and text.isdigit() and len(text) <= 30 else text
+
+
+@dataclass(frozen=True, slots=True)
+class WholeSeconds(Count):
+    """A time in whole seconds: an integer, or text such as ``"10s"``."""
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"whole seconds, at least {self.least}, or text such as '10s'"
+
+    def read(self, value: Any) -> int:
+        """Return the seconds."""
+        return _whole(self, value, _scaled(value, _TIMES))
+
+
+@dataclass(frozen=True, slots=True)
+class Bytes(Count):
+    """A size: bytes, or text such as ``"16MiB"``."""
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"bytes, at least {self.least}, or text such as '16MiB'"
+
+    def read(self, value: Any) -> int:
+        """Return the bytes."""
+        # A lone "m" is milli to Kubernetes and MiB to Docker: not guessed.
+        is_text = isinstance(value, str) and not value.endswith("m")
+        return _whole(self, value, _scaled(value.lower(), _SIZES) if is_text else None)
+
+
+def _whole(kind: Count, value: Any, scaled: Fraction | None) -> int:
+    """Return a plain integer, or the ``scaled`` value of a text with units, which must be whole."""
+    if scaled is not None and (scaled.denominator != 1 or scaled < kind.least):
+        raise WrongValue(value, kind.allowed)
+    return Count.read(kind, value if scaled is None else int(scaled))
+
+
+@dataclass(frozen=True, slots=True)
+class Factor:
+    """A number of at least ``least``."""
+
+    least: float = 1
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"a number of at least {self.least:g}"
+
+    def read(self, value: Any) -> float:
+        """Return the number."""
+        if not isinstance(value, int | float) or isinstance(value, bool) or not self.least <= value <= _LARGEST:
+            raise WrongValue(value, self.allowed)
+        return float(value)
+
+    def parse(self, text: str) -> Any:
+        """Read the number."""
+        return _number(text)
+
+
+@dataclass(frozen=True, slots=True)
+class Span:
+    """A time: seconds, or text such as ``"150ms"``, ``"1m30s"``; above 0, or with ``zero`` at least 0.
+
+    With ``optional``, false means that there is none.
+    """
+
+    zero: bool = False
+    optional: bool = False
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        least = "at least" if self.zero else "above"
+        return f"{least} 0 seconds, or text such as '150ms' or '5m'{', or false for none' if self.optional else ''}"
+
+    def read(self, value: Any) -> float | None:
+        """Return the seconds."""
+        if self.optional and (value is None or value is False):
+            return None
+        seconds = value.total_seconds() if isinstance(value, timedelta) else _scaled(value, _TIMES)
+        seconds = value if seconds is None else seconds
+        if not isinstance(seconds, int | float | Fraction) or isinstance(seconds, bool) or not 0 <= seconds <= _LARGEST:
+            raise WrongValue(value, self.allowed)
+        if not seconds and not self.zero:
+            raise WrongValue(value, self.allowed)
+        return float(seconds)
+
+    def parse(self, text: str) -> Any:
+        """Read the number, if it is one."""
+        return False if text.strip().lower() in ("false", "no", "off") else _number(text)
+
+
+@dataclass(frozen=True, slots=True)
+class SpanRange:
+    """The least and the greatest of a time."""
+
+    allowed: str = "two times, the least and the greatest, as [0.15, 0.3]"
+
+    def read(self, value: Any) -> tuple[float, float]:
+        """Return the seconds of both."""
+        if not isinstance(value, list | tuple) or len(value) != 2:
+            raise WrongValue(value, self.allowed)
+        try:
+            low, high = (Span().read(item) for item in value)
+        except WrongValue:
+            raise WrongValue(value, self.allowed) from None
+        assert low is not None
+        assert high is not None
+        if low >= high:
+            raise WrongValue(value, self.allowed)
+        return low, high
+
+    def parse(self, text: str) -> Any:
+        """Read two numbers with a comma between them."""
+        return [_number(part.strip()) for part in text.split(",")]
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """A list, each item of which is an ``item``; in a variable, with commas between them."""
+
+    item: ValueKind
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"a list, and each item {self.item.allowed}"
+
+    def read(self, value: Any) -> tuple[Any, ...]:
+        """Return the items."""
+        if not isinstance(value, list | tuple):
+            raise WrongValue(value, self.allowed)
+        return tuple(_read_item(self.item, item, f"[{number}]") for number, item in enumerate(value))
+
+    def parse(self, text: str) -> list[Any]:
+        """Split the text. An empty variable is no list of secrets: whatever was to fill it has probably failed."""
+        if is_secret(self) and not text.strip():
+            raise InvalidVariable("is set but empty; give it a value, or unset the variable")
+        return [self.item.parse(part.strip()) for part in text.split(",")] if text.strip() else []
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """Names, each with an ``item``; in a variable ``a=…,b=…``."""
+
+    item: ValueKind
+
+    @property
+    def allowed(self) -> str:
+        """What is allowed."""
+        return f"a table of names, each with {self.item.allowed}"
+
+    def read(self, value: Any) -> dict[str, Any]:
+        """Return the table."""
+        if not isinstance(value, Mapping) or not all(isinstance(name, str) and name for name in value):
+            raise WrongValue(value, self.allowed)
+        return {name: _read_item(self.item, item, f".{name}") for name, item in value.items()}
+
+    def parse(self, text: str) -> Any:
+        """Split the text."""
+        pairs = [part.partition("=") for part in text.split(",")] if text.strip() else []
+        if not all(equals for _, equals, _ in pairs):
+            return text
+        for name, count in Counter(name.strip() for name, _, _ in pairs).items():
+            if count > 1:
+                raise InvalidVariable(f"has the name {shown(name, 100)} more than once")
+        return {name.strip(): self.item.parse(value.strip()) for name, _, value in pairs}
+
+
+def _read_item(kind: ValueKind, value: Any, item: str) -> Any:
+    try:
+        return kind.read(value)
+    except WrongValue as error:
+        raise WrongValue(error.value, error.allowed, item + error.item) from None
+
+
+def _number(text: str) -> Any:
+    """Return the number that a text is, or the text."""
+    try:
+        return float(text)
+    except ValueError:
+        return text.strip()
+
+
+def _scaled(value: Any, units: Mapping[str, Fraction | int]) -> Fraction | None:
+    """Return the sum of numbers with units, such as ``1m30s``, in the unit whose factor is 1; else None."""
+    if not isinstance(value, str) or not value or _QUANTITY.sub("", value):
+        return None
+    parts = _QUANTITY.findall(value)
+    if not all(unit in units for _, unit in parts):
+        return None
+    return sum((Fraction(number) * units[unit] for number, unit in parts), Fraction())

@@ -1,0 +1,152 @@
+"""``orbit.node.OperatorService``: what operators ask a node, and tell it to do."""
+
+from __future__ import annotations
+
+import time
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any, Final
+
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.node.report import report_of
+from orbit_net.errors import StorageError, TransactionRefused
+from orbit_net.proto.orbit.node import (
+    DrainRequest,
+    DrainResponse,
+    GetReportRequest,
+    GetReportResponse,
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+    OpenTransactionReport,
+    ResolveTransactionRequest,
+    ResolveTransactionResponse,
+)
+from orbit_net.proto.orbit.node.services import OperatorServiceBase
+from orbit_net.security import MemberGate
+from orbit_net.server import current_call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from orbit_net._cluster.node.link_states import LinkStates
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.readiness import Readiness
+    from orbit_net.model import AddressableReference
+    from orbit_net.net import Peer
+    from orbit_net.transactions import TransactionId
+
+
+_MOST: Final = 1_000
+"""Transactions of one answer, unless less are asked for."""
+_EXPOSED: Final = "they may have the node leave, and end transactions that are in doubt"
+
+
+class OperatorService(OperatorServiceBase):
+    """Answers operators; ``leave()`` has the node begin to leave.
+
+    With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` is asked about each call; and who changes
+    something has to prove that he is a node of the cluster, by its certificate say, or to call from the node's own
+    machine. Without it, everybody may do everything.
+    """
+
+    def __init__(self, parts: NodeParts, readiness: Readiness, links: LinkStates, leave: Callable[[], object]) -> None:
+        security = parts.config.security
+        self.exposed = _EXPOSED if security is None else None
+        """What a server warns of that strangers can reach."""
+        self._parts = parts
+        self._readiness = readiness
+        self._links = links
+        self._leave = leave
+        self._gate = MemberGate(None, security=security)
+        self._began = time.monotonic()
+
+    def check(self, *, changes: bool) -> None:
+        """Refuse with PERMISSION_DENIED who may not ask."""
+        call = current_call()
+        reason = self._gate.authorize(call, call.peer)
+        if reason is None and changes and not (_is_local(call.peer) or self._is_member(call.peer)):
+            reason = "an operator shows the certificate of a node, or calls from this node's own machine"
+        if reason is not None:
+            raise self._gate.refusal(call.peer, reason)
+
+    def _is_member(self, peer: Peer) -> bool:
+        security = self._parts.config.security
+        # Any client may have a certificate of the same authority.
+        return security is None or any(security.proves(peer, node) for node in self._parts.homes.addresses)
+
+    async def get_report(self, request: GetReportRequest) -> GetReportResponse:
+        """Tell how the node is now."""
+        self.check(changes=False)
+        return report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
+
+    async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
+        """List the transactions that have not ended here."""
+        self.check(changes=False)
+        now = time.time()  # once: ages that are of different moments would be out of order
+        found = self._doubtful(now)
+        if not request.in_doubt:
+            found += self._coordinated(now)
+        found = [one for one in found if one.transaction_id.startswith(request.id_prefix.lower())]
+        found.sort(key=lambda one: -one.age)
+        most = min(request.limit or _MOST, _MOST)
+        return ListTransactionsResponse(transactions=found[:most], more=len(found) > most)
+
+    def _doubtful(self, now: float) -> list[OpenTransactionReport]:
+        participants = self._parts.transactions.participants
+        return [
+            _open(identity, "participant", "in doubt", (one.reference for one in participants.knowing(identity)), now)
+            for identity in participants.doubtful
+        ]
+
+    def _coordinated(self, now: float) -> list[OpenTransactionReport]:
+        return [
+            _open(transaction.id, "coordinator", transaction.phase.value, transaction.participants.values(), now)
+            for transaction in self._parts.transactions.coordinator.unfinished
+        ]
+
+    async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
+        """End a transaction in doubt; NOT_FOUND where it is not, FAILED_PRECONDITION where its coordinator answers."""
+        self.check(changes=True)
+        participants = self._parts.transactions.participants
+        found = [identity for identity in participants.doubtful if identity.id == request.transaction_id.lower()]
+        if not found:
+            text = f"the transaction {request.transaction_id} is not in doubt on {self._parts.node_id}"
+            raise GRPCError(Status.NOT_FOUND, text)
+        [identity] = found
+        actors = [str(actor.reference) for actor in participants.knowing(identity)]
+        try:
+            await participants.resolve(identity, commit=request.commit)
+        except TransactionRefused as error:
+            raise GRPCError(Status.FAILED_PRECONDITION, str(error)) from error
+        except StorageError as error:
+            raise GRPCError(Status.INTERNAL, str(error)) from error
+        return ResolveTransactionResponse(actors=actors)
+
+    async def drain(self, request: DrainRequest) -> DrainResponse:
+        """Have the node leave, as a signal does."""
+        self.check(changes=True)
+        self._leave()
+        return DrainResponse()
+
+
+def _open(
+    identity: TransactionId, role: str, phase: str, actors: Iterable[AddressableReference], now: float
+) -> OpenTransactionReport:
+    return OpenTransactionReport(
+        transaction_id=identity.id,
+        coordinator=identity.coordinator.key,
+        created_at=identity.created_at,
+        role=role,
+        phase=phase,
+        age=max(0.0, now - identity.created_at / 1_000),
+        actors=[f"{actor.addressable_type}/{actor.key}" for actor in actors],
+    )
+
+
+def _is_local(peer: Peer) -> bool:
+    """Whether somebody is on this machine."""
+    if not isinstance(peer.address, tuple):
+        return True
+    host: Any = ip_address(peer.address[0].partition("%")[0])
+    return bool((getattr(host, "ipv4_mapped", None) or host).is_loopback)

@@ -1,0 +1,331 @@
+"""A node of a cluster, whole: all of its parts, one server, one life."""
+
+from __future__ import annotations
+
+import logging
+import signal
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import anyio
+from anyio import to_thread
+
+from orbit_net._base.aio.lifecycle import close_in_turn, opening
+from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._base.extras import install_command
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance
+from orbit_net._cluster.node.config import NodeConfig
+from orbit_net._cluster.node.directories import PeerDirectory
+from orbit_net._cluster.node.homes.service import HomesService
+from orbit_net._cluster.node.link_states import LinkStates
+from orbit_net._cluster.node.operator_service import OperatorService
+from orbit_net._cluster.node.parts import info_of, new_parts, new_transport, server_settings
+from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
+from orbit_net._cluster.node.removal import watch_membership
+from orbit_net._cluster.node.shutdown import Shutdown
+from orbit_net._cluster.wal.folders import NODE, check_folder
+from orbit_net._rpc.server.paths import handlers_by_path
+from orbit_net._rpc.server.signals import SignalWatch, check_thread
+from orbit_net.channelz import Channelz, ChannelzRegistry
+from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
+from orbit_net.raft import RaftService
+from orbit_net.reflection import Reflection
+from orbit_net.server import Server
+from orbit_net.telemetry import Metrics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.messaging import ActorNode
+    from orbit_net.model import AddressableReference, NodeId, NodeInfo
+    from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
+    from orbit_net.server import ServerStream
+    from orbit_net.telemetry.prometheus import MetricsServer
+    from orbit_net.transactions import Behaviour, TransactionNode
+
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+@set_module("orbit_net.node")
+class OrbitNode(Openable):
+    """A node as its configuration describes it: actors, transactions, Raft, health, and the operators' service.
+
+    ``services`` are further ones of the program's own, and ``interceptors`` stand around all of them;
+    ``state_machine`` is what Raft replicates, instead of a key space that speaks etcd's interface.
+
+    Entering it returns when it listens. It joins the cluster by itself then; :meth:`wait_ready` waits for that, and so
+    do invocations. Leaving the block ends everything at once: :meth:`run`, or :meth:`drain`, before it loses nothing.
+
+    Example::
+
+        async with OrbitNode(NodeConfig.load("a.toml")) as node:
+            node.register(Account)
+            await node.run()
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        services: Collection[Any] = (),
+        *,
+        state_machine: StateMachine | IncrementalStateMachine | None = None,
+        interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
+    ) -> None:
+        instance("config", config, NodeConfig, optional=False)
+        self.config = config
+        self.metrics = Metrics()
+        news = Signal()
+        parts = new_parts(config, self.metrics, state_machine=state_machine, handlers=[LeaderWatch(news)])
+        self._parts = parts
+        self.actors: ActorNode = parts.actors
+        self.transactions: TransactionNode = parts.transactions
+        self.raft: RaftConsensus | None = parts.raft
+        self.directory = parts.directory
+        self.health = HealthRegistry()
+        self._links = LinkStates()
+        self._readiness = Readiness(parts, self.health, service_names(services), news)
+        self._operators = OperatorService(parts, self._readiness, self._links, self.leave)
+        self._homes_service = HomesService(parts, self._operators)
+        self.server = self._new_server(services, interceptors)
+        self._shutdown = Shutdown(parts, self.server, self._readiness)
+        self._page = _new_page(config.telemetry.metrics, self.metrics)
+        self._tasks = TaskOwner("a node")
+        self._failure: OrbitError | None = None
+        self._joining: anyio.CancelScope | None = None
+
+    def _new_server(
+        self, services: Collection[Any], interceptors: Sequence[Interceptor[ServerStream[Any, Any]]]
+    ) -> Server:
+        config, security = self.config, self.config.security
+        served: list[Any] = [
+            self.actors.service,
+            self.transactions.service,
+            OrbitHealthService(self.health),
+            GrpcHealthService(self.health),
+            self._operators,
+            self._homes_service,
+            *services,
+        ]
+        if self.raft is not None:
+            served.append(RaftService(self.raft))
+        if self._parts.keyspace is not None:
+            served += self._parts.keyspace.services
+        if security is not None and security.secret is not None:
+            served.append(security.service)
+        registry = ChannelzRegistry()
+        if config.telemetry.channelz:
+            served.append(Channelz(registry))
+        if config.telemetry.reflection:
+            served.append(Reflection(served))
+        tls = None if security is None else security.tls
+        server = Server(served, settings=server_settings(config), tls=tls, interceptors=interceptors)
+        registry.add(self.transactions.sender.pool)
+        return registry.add(server)
+
+    @property
+    def node_id(self) -> NodeId:
+        """Who the node is."""
+        return self.config.node_id
+
+    @property
+    def address(self) -> str:
+        """Where others reach it, ``host:port``; empty before it listens."""
+        return self._parts.address
+
+    @property
+    def stage(self) -> Stage:
+        """Where it is in its life."""
+        return self._readiness.stage
+
+    # --- what it hosts -----------------------------------------------------------------------------
+
+    def register(
+        self,
+        actor_class: type,
+        *,
+        name: str | None = None,
+        factory: Callable[[AddressableReference], Any] | None = None,
+    ) -> None:
+        """Host actors of a class, from now on; see :meth:`ActorServer.register`."""
+        self.actors.register(actor_class, name=name, factory=factory)
+        self.directory.host(self.actors.actors.addressable_types)
+        if self._tasks.opened:
+            self._tasks.start_soon(self.directory.tell_types)
+
+    def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
+        """Have actors of a type take part in transactions; see :meth:`TransactionNode.register`.
+
+        Their state is stored on the nodes that founded the cluster. All nodes have to register the same types.
+        """
+        self.transactions.register(actor_type, behaviour)
+        self._parts.homes.host(actor_type)
+
+    # --- life --------------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Open the parts, listen, and begin to join. Raises :class:`ConfigurationError`, :class:`StorageError`."""
+        self._tasks.check_new()
+        try:
+            with opening("a node"):
+                await self._open_parts()
+        except BaseException:
+            await self.aclose()
+            raise
+        return self
+
+    async def _open_parts(self) -> None:
+        if self.config.folder is not None:
+            await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
+        self._links.open()
+        # Before what they count.
+        if self._page is None:
+            self.metrics.open()
+        else:
+            await self._page.open()
+        if self.raft is not None:
+            await self.raft.open()
+            if self._parts.keyspace is not None:
+                await self._parts.keyspace.open()
+            await self.raft.start(new_transport(self.config))
+        # The logs are read before anybody is answered. What is opened last is closed first, as actors have to be.
+        await self._parts.homes.open(self.transactions)
+        await self.server.open()
+        await self.actors.open()
+        await self._tasks.open()
+        targets = await self.server.listen(self.config.listen)
+        info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
+        self._parts.homes.address = info.target
+        if isinstance(self.directory, PeerDirectory):
+            await self.directory.join(info)  # at once, for there is nobody to wait for
+        if self._parts.keyspace is not None:
+            self._parts.keyspace.update_node_address(self.node_id, info.target)
+        _log.info("%s listens on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
+        self._tasks.start_soon(self._readiness.run)
+        for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
+            self._tasks.start_soon(task)
+        self._tasks.start_soon(self._join, info)
+        if self.raft is not None:
+            self._tasks.start_soon(self._watch_raft, self.raft)
+            self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)
+
+    async def _join(self, info: NodeInfo) -> None:
+        with anyio.CancelScope() as self._joining:
+            await self.directory.join(info)
+            await self._parts.homes.wait_checked()
+        if self.stage is Stage.STARTING:
+            self._readiness.enter(Stage.SERVING)
+            await self.actors.announce()
+
+    async def _watch_raft(self, raft: RaftConsensus) -> None:
+        """Leave when Raft has failed: a new start may help, and staying does not."""
+        try:
+            await raft.wait_stopped()
+        except OrbitError as error:
+            _log.error("%s leaves, for Raft has failed: %s", self.node_id, error)
+            self._failure = error
+            self.leave()
+
+    async def aclose(self) -> None:
+        """End at once. :meth:`drain` before it loses nothing."""
+        # Actors give up their places in the directory, which may be on this server.
+        closers = [self._tasks.close, self.actors.aclose]
+        if not isinstance(self.directory, PeerDirectory):
+            closers.append(self.directory.aclose)
+        closers += [self.server.aclose, self.transactions.aclose, self._parts.homes.aclose]
+        if self._parts.keyspace is not None:
+            closers.append(self._parts.keyspace.aclose)
+        if self.raft is not None:
+            closers.append(self.raft.aclose)
+        if self._page is not None:
+            closers.append(self._page.aclose)
+        try:
+            await close_in_turn(*closers)
+        finally:
+            self.metrics.close()
+            self._links.close()
+            if self._tasks.opened:
+                _log.info("%s has ended", self.node_id, extra={"node": str(self.node_id)})
+
+    async def wait_ready(self) -> None:
+        """Wait until the node has its place in the cluster, and Raft a leader."""
+        self._check()
+        await self._readiness.wait_ready()
+
+    async def wait_stage(self, *stages: Stage) -> None:
+        """Wait until the node is in one of some stages of its life."""
+        self._check()
+        await self._readiness.wait_stage(*stages)
+
+    async def run(self, *, signals: Collection[signal.Signals] = _SIGNALS) -> None:
+        """Serve until one of ``signals``, or an operator's order, and then leave as :meth:`drain` does.
+
+        A second signal ends the calls that are open. Raises what has ended Raft, if it has failed. Python gives signals
+        to the main thread only: elsewhere, ``signals=()`` has to be given.
+        """
+        self._check()
+        if signals:
+            check_thread("OrbitNode.run")
+            with SignalWatch(signals) as watch:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._heed, watch)
+                    await self._readiness.wait_stage(Stage.GONE)
+                    tasks.cancel_scope.cancel()
+        else:
+            await self._readiness.wait_stage(Stage.GONE)
+        if self._failure is not None:
+            raise self._failure
+
+    async def _heed(self, watch: SignalWatch) -> None:
+        number = await watch.wait()
+        _log.info("%s: %s leaves; once more ends it at once", number.name, self.node_id)
+        self.leave()
+        number = await watch.wait()
+        _log.warning("%s: %s ends at once", number.name, self.node_id)
+        watch.leave()
+        self._shutdown.abort()
+
+    def leave(self) -> None:
+        """Begin to leave the cluster, once. Does not wait."""
+        if self.stage in (Stage.STARTING, Stage.SERVING) and self._tasks.running:
+            self._readiness.enter(Stage.LEAVING)
+            if self._joining is not None:
+                self._joining.cancel()  # nobody is to find a node that leaves
+            self._tasks.start_soon(self._shutdown.run)
+
+    async def drain(self) -> None:
+        """Leave the cluster with nothing lost, in the order and within the limits of the configuration.
+
+        Returns when no call is open; leaving the block closes the rest. Cancellation leaves the node leaving.
+        """
+        self._check()
+        self.leave()
+        await self._readiness.wait_stage(Stage.GONE)
+
+    def _check(self) -> None:
+        if not self._tasks.opened:
+            raise ConfigurationError("the node is not open: use it inside 'async with OrbitNode(...) as node'")
+        self._tasks.check_home()
+
+    def __repr__(self) -> str:
+        return f"<OrbitNode {self.node_id} on {self.address or 'no address'}, {self.stage.value}>"
+
+
+def service_names(services: Collection[Any]) -> list[str]:
+    """Return the names of services, by which clients ask for their health; raises as :class:`Server` does."""
+    return sorted({path.split("/")[1] for path in handlers_by_path(services)})
+
+
+def _new_page(address: str | None, metrics: Metrics) -> MetricsServer | None:
+    if address is None:
+        return None
+    try:
+        from orbit_net.telemetry.prometheus import metrics_server  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError as error:
+        raise ConfigurationError(f"telemetry.metrics needs {error.name}: {install_command('prometheus')}") from None
+    return metrics_server(address, metrics=metrics)

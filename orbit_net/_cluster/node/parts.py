@@ -1,0 +1,185 @@
+"""The parts of a node, made of its configuration."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
+from orbit_net._cluster.node.homes import HomeDirectory
+from orbit_net._rpc.transport.address import TcpAddress
+from orbit_net.directory import EtcdNodeResolver, EtcdSettings
+from orbit_net.errors import ConfigurationError
+from orbit_net.keyspace import Keyspace, KeyspaceServer
+from orbit_net.messaging import ActorNode, LinkSettings
+from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_net.net import parse_target
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus
+from orbit_net.server import ServerSettings
+from orbit_net.transactions import TransactionNode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net.raft import IncrementalStateMachine, RaftEventHandler, StateMachine
+    from orbit_net.telemetry import Metrics
+
+
+_SILENCE = 10.0
+"""Seconds without an answer after which Raft connects to another node anew."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeParts:
+    """The parts of a node, except its server.
+
+    ``directory`` places actors. ``homes`` places the participants of transactions, whose state is on one node's disk
+    and moves only by an operator's command.
+    """
+
+    config: NodeConfig
+    directory: PeerDirectory | JoinedDirectory
+    homes: HomeDirectory
+    actors: ActorNode
+    transactions: TransactionNode
+    raft: RaftConsensus | None
+    keyspace: KeyspaceServer | None
+    metrics: Metrics
+    state_machine: StateMachine | IncrementalStateMachine | None
+
+    @property
+    def node_id(self) -> NodeId:
+        """Who the node is."""
+        return self.config.node_id
+
+    @property
+    def address(self) -> str:
+        """Where others reach it; empty before it listens."""
+        return self.homes.addresses[self.node_id]
+
+
+def new_parts(
+    config: NodeConfig,
+    metrics: Metrics,
+    *,
+    state_machine: StateMachine | IncrementalStateMachine | None,
+    handlers: Iterable[RaftEventHandler],
+) -> NodeParts:
+    """Make the parts; nothing is opened. Raises :class:`ConfigurationError`."""
+    node_id, transport, security = config.node_id, config.transport, config.security
+    peers = [info_of(config, name, address) for name, address in config.peers.items()]
+    directory = _new_directory(config, peers)
+    raft, keyspace, machine = _new_raft(config, state_machine, handlers)
+    homes = HomeDirectory(config, raft)
+    links = LinkSettings(timeout=transport.request_timeout, connect_timeout=transport.connect_timeout)
+    parts = NodeParts(
+        config=config,
+        directory=directory,
+        homes=homes,
+        actors=ActorNode(node_id, directory, settings=links, actors=config.actors, security=security),
+        transactions=TransactionNode(
+            node_id,
+            homes,
+            directory=_folder(config, "transactions"),
+            config=config.transactions,
+            participant_config=config.participants,
+            transport=transport,
+            security=security,
+        ),
+        raft=raft,
+        keyspace=keyspace,
+        metrics=metrics,
+        state_machine=machine,
+    )
+    homes.guard(parts.transactions)
+    if keyspace is not None:
+        keyspace._cluster.removal_objection = homes.removal_objection  # noqa: SLF001 - not public
+    return parts
+
+
+def _folder(config: NodeConfig, name: str) -> Path | None:
+    return None if config.folder is None else Path(config.folder) / name
+
+
+def _new_raft(
+    config: NodeConfig,
+    state_machine: StateMachine | IncrementalStateMachine | None,
+    handlers: Iterable[RaftEventHandler],
+) -> tuple[RaftConsensus | None, KeyspaceServer | None, StateMachine | IncrementalStateMachine | None]:
+    """Return the node's Raft, the server of the key space unless a program has its own state, and the state machine."""
+    if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
+        reason = "is the directory already" if config.has_raft else "is not there: say node.raft = true"
+        raise ConfigurationError(f"a state machine of your own needs Raft, and that {reason}")
+    if not config.has_raft:
+        return None, None, None
+    namespace, folder = config.node.namespace, _folder(config, "raft")
+    keyspace = Keyspace()
+    raft = RaftConsensus(
+        config.node_id,
+        [] if config.node.joins else [NodeId(name, namespace) for name in config.peers or [config.node.name]],
+        config.raft,
+        state_machine=keyspace if state_machine is None else state_machine,
+        storage=None if folder is None else DurableStorage(folder, replace_damaged=config.node.replace_damaged),
+        handlers=handlers,
+        security=config.security,
+    )
+    if state_machine is not None:
+        return raft, None, state_machine
+    return raft, KeyspaceServer(raft, keyspace, addresses=_addresses(config)), keyspace
+
+
+def _addresses(config: NodeConfig) -> dict[NodeId, str]:
+    return {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
+
+
+def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInfo:
+    """Describe a node of the cluster."""
+    where = parse_target(address) if isinstance(address, str) else address
+    assert isinstance(where, TcpAddress)
+    tags = config.node.tags if name == config.node.name else {}
+    return NodeInfo(NodeId(name, config.node.namespace), where.host, where.port, NodeCapabilities(tags=tags))
+
+
+def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo]) -> PeerDirectory | JoinedDirectory:
+    if config.directory.kind == "static":
+        return PeerDirectory(peers, config.node_id)
+    return JoinedDirectory(partial(_new_resolver, config), config.listen)
+
+
+def _new_resolver(config: NodeConfig, address: str) -> EtcdNodeResolver:
+    """Return a resolver that asks etcd, or this node at its ``address``, and the others where it does not answer."""
+    settings, security = config.directory, config.security
+    etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
+    if settings.kind == "raft":
+        others = [other for name, other in config.peers.items() if name != config.node.name]
+        endpoints = (address, *others)
+        if security is not None:
+            tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
+    return EtcdNodeResolver(
+        endpoints,
+        namespace=config.node.namespace,
+        user=settings.user,
+        password=settings.password,
+        tls=tls,
+        settings=etcd,
+    )
+
+
+def new_transport(config: NodeConfig) -> GrpcRaftTransport:
+    """Return what brings the messages of Raft to the peers."""
+    silence = min(_SILENCE, config.transport.request_timeout)
+    return GrpcRaftTransport(config.node_id, _addresses(config), request_timeout=silence, config=config.transport)
+
+
+def server_settings(config: NodeConfig) -> ServerSettings:
+    """Return the settings of the server: what they leave open is what the other nodes are set to."""
+    matching, given = ServerSettings.matching(config.transport), config.server
+    keepalive = given.keepalive
+    return replace(
+        given,
+        max_receive_message=given.max_receive_message or matching.max_receive_message,
+        keepalive=matching.keepalive if keepalive == ServerSettings().keepalive else keepalive,
+    )

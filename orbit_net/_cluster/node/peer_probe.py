@@ -1,0 +1,67 @@
+"""Direct requests to the other nodes, which need neither the directory nor a Raft majority."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import anyio
+
+from orbit_net._base.aio.gather import together
+from orbit_net._cluster.actors.settings import secured
+from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net.errors import OrbitError
+from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
+from orbit_net.proto.orbit.node import GetReportRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.client import Channel
+
+
+Result = TypeVar("Result")
+
+_TIMEOUT: Final = 2.0
+
+
+async def peer_statuses(parts: NodeParts) -> dict[NodeId, NodeStatus]:
+    """Return the status of each peer that responds."""
+    request = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(parts.node_id))
+
+    async def status(channel: Channel) -> NodeStatus:
+        return NodeStatusConverter.from_proto(
+            (await ConnectionServiceStub(channel).get_connection_info(request)).status
+        )
+
+    return await _from_peers(parts, status)
+
+
+async def leader_members(parts: NodeParts) -> set[str] | None:
+    """Return the names of the Raft members according to the leader, or None if no peer responds as the leader."""
+    reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
+    leaders = [report.raft for report in reports.values() if report.raft is not None and report.raft.role == "leader"]
+    return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
+
+
+async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Result]]) -> dict[NodeId, Result]:
+    config = parts.config
+    settings, tls = secured(parts.actors.settings, None, config.security, parts.node_id)
+    channels = ChannelFactory(tls=tls, settings=settings.channel_settings())
+    targets = {info.id: info.target for info in parts.directory.nodes}
+    targets |= {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
+    targets.pop(parts.node_id, None)
+    results: dict[NodeId, Result] = {}
+
+    async def request(peer: NodeId, target: str) -> None:
+        with anyio.move_on_after(_TIMEOUT), suppress(OrbitError):
+            async with channels.make(target) as channel:
+                results[peer] = await call(channel)
+
+    if targets:
+        await together(request, list(targets.items()))
+    return results

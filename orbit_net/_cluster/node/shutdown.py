@@ -1,0 +1,140 @@
+"""The way of a node out of its cluster: step by step, each with a limit and a line in the log."""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._cluster.node.peer_probe import peer_statuses
+from orbit_net._cluster.node.readiness import Readiness, Stage
+from orbit_net.errors import OrbitError, ProposalDropped
+from orbit_net.model import NodeStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.model import NodeId
+    from orbit_net.raft import RaftConsensus
+    from orbit_net.server import Server
+
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_PAUSE: Final = 0.05
+"""Seconds until leadership is offered again: about a heartbeat."""
+_POLL: Final = 0.2
+"""Seconds between two requests for the status of peers that are shutting down."""
+_SIGNAL_SKEW: Final = 1.0
+"""Seconds by which the signals of nodes that are stopped together may differ."""
+_LAST_CALLS: Final = 0.1
+"""The share of ``drain.calls`` that is always left for the server's own drain."""
+
+
+class Shutdown:
+    """Has a node leave with nothing lost, in the order of Orbit's documentation.
+
+    First it is not ready any more, so that nobody new comes. Leadership of Raft and actors go to other nodes, which
+    needs the server and the directory. The node then stays up for peers that are shutting down too, because their
+    ``on_deactivate`` may need its Raft vote or its participants. Then open calls end, and only then is anything closed.
+    A step that takes longer than its limit, or fails, is left at that.
+    """
+
+    def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
+        self._parts = parts
+        self._server = server
+        self._readiness = readiness
+        self._scope: anyio.CancelScope | None = None
+
+    async def run(self) -> None:
+        """Leave; returns when no call is open."""
+        limits = self._parts.config.drain
+        self._readiness.enter(Stage.LEAVING)
+        _log.info("%s leaves: it says NOT_SERVING", self._parts.node_id)
+        try:
+            with anyio.CancelScope() as self._scope:
+                if limits.notice:
+                    await self._step("notice", inf, lambda: anyio.sleep(limits.notice))
+                self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
+                if self._parts.raft is not None:
+                    await self._step("leadership", limits.leadership, self._hand_over_leadership)
+                end = anyio.current_time() + limits.actors + limits.calls
+                reserve = _LAST_CALLS * limits.calls
+
+                def left() -> float:
+                    return max(0.0, end - reserve - anyio.current_time())
+
+                if not await self._step("actors", limits.actors, self._parts.actors.drain):
+                    await self._step("slow actors", left(), lambda: self._evict(limits.calls / 2))
+                await self._step("peers", left(), self._wait_for_peers)
+                await self._step("calls", inf, lambda: self._server.drain(min(limits.calls, left() + reserve)))
+        finally:
+            self._readiness.enter(Stage.GONE)
+
+    def abort(self) -> None:
+        """End it at once, with the calls that are open. Does not wait."""
+        if self._scope is not None:
+            self._scope.cancel()
+        self._server.close()
+
+    async def _step(self, name: str, limit: float, action: Callable[[], Awaitable[object]]) -> bool:
+        """Run one step; return whether it finished."""
+        node, began = self._parts.node_id, anyio.current_time()
+        extra = {"node": str(node), "step": name}
+        reason = f"took longer than {limit:g} s"
+        try:
+            with anyio.move_on_after(limit):
+                await action()
+                _log.info("%s leaves: %s done in %.2f s", node, name, anyio.current_time() - began, extra=extra)
+                return True
+        except OrbitError as error:
+            reason = f"failed: {error}"
+        _log.warning("%s leaves: %s %s; it goes on without", node, name, reason, extra=extra)
+        return False
+
+    async def _evict(self, grace: float) -> None:
+        """Deactivate the remaining actors and complete the drain; meanwhile the node forwards for all the others."""
+        await self._parts.actors.actors.evict(grace)
+        await self._parts.actors.drain()
+
+    async def _wait_for_peers(self) -> None:
+        self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
+        raft, started = self._parts.raft, anyio.current_time()
+        voters = [] if raft is None else raft.get_cluster_nodes()
+        while True:
+            statuses = await peer_statuses(self._parts)
+            active = sum(statuses.get(voter) is NodeStatus.ACTIVE for voter in voters)
+            # Leaving now would take the majority from the rest, whose signals may be on their way.
+            early = 0 < active <= len(voters) // 2 and anyio.current_time() < started + _SIGNAL_SKEW
+            if not early and NodeStatus.DRAINING not in statuses.values():
+                return
+            await anyio.sleep(_POLL)
+
+    async def _hand_over_leadership(self) -> None:
+        raft = self._parts.raft
+        assert raft is not None
+        while raft.is_leader():
+            statuses = await peer_statuses(self._parts)
+            successors = [
+                node for node in _successors(raft) if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE
+            ]
+            if not successors:
+                return
+            for successor in successors:
+                try:
+                    await raft.transfer_leadership(successor)
+                    _log.info("%s leaves: %s leads now", self._parts.node_id, successor)
+                    break
+                except ProposalDropped as error:
+                    _log.debug("%s", error)
+            await anyio.sleep(_PAUSE)
+
+
+def _successors(raft: RaftConsensus) -> list[NodeId]:
+    """Return the voters that could lead instead, whoever has most of the log first."""
+    matches = raft.status().matches
+    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id]
+    return sorted(others, key=lambda node: matches.get(str(node), 0), reverse=True)

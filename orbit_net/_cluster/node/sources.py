@@ -1,0 +1,211 @@
+"""What the sources of a configuration say: a program, a file and the environment; the stronger one counts."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import tomllib
+import unicodedata
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.validation import shown
+from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
+from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
+from orbit_net._cluster.node.mistakes import ConfigurationMistake, ConfigurationMistakes
+from orbit_net._cluster.node.toml_places import lines_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+FILE_VARIABLE: Final = f"{PREFIX}CONFIG"
+"""The variable that names the file."""
+PROGRAM: Final = "the program"
+DEFAULT: Final = "default"
+
+_VARIABLES: Final = {key.variable: key for key in KEYS.values()}
+_OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
+"""Kubernetes tells each pod of each service, also of one that is called ``orbit-net``: ORBIT_NET_SERVICE_HOST …"""
+_POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
+_PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
+"""Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
+_MAX_UNKNOWN: Final = 20
+"""Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The value of a key, where it comes from, and who says something else that does not count."""
+
+    value: Any
+    place: str = DEFAULT
+    overruled: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """What all sources say together: the setting of each key, and what is wrong with them."""
+
+    keys: Mapping[str, Setting]
+    mistakes: tuple[ConfigurationMistake, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Word:
+    """What one source says of one key, and the places of the names in a table, as ``.b``."""
+
+    key: str
+    value: Any
+    place: str
+    inner: Mapping[str, str] = field(default_factory=dict)
+
+    def mistake(self, text: str, item: str = "") -> ConfigurationMistake:
+        """Return a mistake of this source."""
+        place = self.inner.get(item, self.place)
+        return ConfigurationMistake(self.key, text, "" if place == PROGRAM else place)
+
+
+def read_settings(
+    file: str | os.PathLike[str] | None, environment: Mapping[str, str], given: Mapping[str, Any]
+) -> Settings:
+    """Return what holds: what a program has ``given`` before the file, and that before the environment.
+
+    Raises :class:`ConfigurationMistakes` for a file that cannot be read, or is no TOML.
+    """
+    of_file = () if file is None else _of_file(Path(os.path.expanduser(os.fspath(file).rstrip("\r\n"))))
+    words = [*_of_program(given), *of_file, *_of_environment(environment)]
+    found: dict[str, Setting] = {}
+    mistakes = []
+    unknown = [word for word in words if word.key not in KEYS and word.key not in SECTIONS]
+    if omitted := unknown[_MAX_UNKNOWN:]:
+        words = [word for word in words if word.key in KEYS or word.key in SECTIONS] + unknown[:_MAX_UNKNOWN]
+        mistakes.append(omitted[0].mistake(f"and {len(omitted):,} more unknown keys"))
+    for word in words:
+        try:
+            value = _checked(word)
+        except _Wrong as wrong:
+            mistakes.append(wrong.mistake)
+            continue
+        before = found.get(word.key)
+        if before is None:
+            found[word.key] = Setting(value, word.place)
+        else:
+            found[word.key] = Setting(before.value, before.place, (*before.overruled, word.place))
+    wrong_keys = {mistake.key for mistake in mistakes}
+    if REQUIRED not in found and REQUIRED not in wrong_keys:
+        variable = KEYS[REQUIRED].variable
+        mistakes.append(ConfigurationMistake(REQUIRED, f"{REQUIRED} is missing: say it in the file, or by ${variable}"))
+    settings = {name: found.get(name) or Setting(key.default) for name, key in KEYS.items()}
+    return Settings(settings, tuple(mistakes))
+
+
+class _Wrong(Exception):
+    def __init__(self, mistake: ConfigurationMistake) -> None:
+        super().__init__(mistake)
+        self.mistake = mistake
+
+
+def _checked(word: _Word) -> Any:
+    """Return the value as the settings have it."""
+    key = KEYS.get(word.key)
+    if key is None:
+        raise _Wrong(word.mistake(_unknown(word)))
+    if isinstance(word.value, InvalidVariable):
+        raise _Wrong(word.mistake(f"{word.key} {word.value}"))
+    try:
+        return key.kind.read(word.value)
+    except WrongValue as error:
+        value = "***" if key.secret else shown(error.value, 100)
+        text = f"{word.key}{error.item} is {value}; it must be {error.allowed}"
+        raise _Wrong(word.mistake(text, error.item)) from None
+
+
+def _unknown(word: _Word) -> str:
+    if word.key in SECTIONS:
+        return f"{word.key} is {shown(word.value, 100)}; it must be a table, [{word.key}]"
+    key = word.key if len(word.key) <= 100 else f"{word.key[:100]}…"
+    like = max(_VARIABLES, key=lambda name: _likeness(name, key)) if word.place.startswith("$") else nearest(key)
+    return f"{key} is not known; the nearest is {like}"
+
+
+def _likeness(one: str, other: str) -> float:
+    from difflib import SequenceMatcher  # noqa: PLC0415 - for mistakes alone
+
+    return SequenceMatcher(None, one, other).ratio()
+
+
+# --- the sources -------------------------------------------------------------------------------------
+
+
+def _of_program(given: Mapping[str, Any]) -> Iterator[_Word]:
+    for path, value in _values(given):
+        yield _Word(".".join(path), value, PROGRAM)
+
+
+def _of_environment(environment: Mapping[str, str]) -> Iterator[_Word]:
+    for variable, text in sorted(environment.items()):
+        key = _VARIABLES.get(variable)
+        if key is not None:
+            try:
+                value = key.kind.parse(text)
+            except InvalidVariable as error:
+                value = error
+            yield _Word(key.name, value, f"${variable}")
+        elif variable.startswith(PREFIX) and variable != FILE_VARIABLE and not _OF_KUBERNETES.search(variable):
+            yield _Word(variable, text, f"${variable}")
+
+
+def _of_file(file: Path) -> Iterator[_Word]:
+    text = _text(file)
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    try:
+        content, lines = tomllib.loads(text), lines_of(text)
+    except tomllib.TOMLDecodeError as error:
+        position = _POSITION.search(str(error))
+        line = position[1] if position else text.removesuffix("\n").count("\n") + 1
+        pasted = _PASTED.search(text.split("\n")[int(line) - 1])
+        hint = f"; the line contains a {unicodedata.name(pasted[0]).lower()}" if pasted else ""
+        raise _unreadable(f"{file}:{line}", f"this is no TOML: {_POSITION.sub('', str(error))}{hint}") from None
+    except RecursionError:
+        raise _unreadable(str(file), "arrays or tables are nested too deeply") from None
+    except ValueError:  # Python's limit on the digits of an int
+        raise _unreadable(str(file), "a number has too many digits") from None
+    for path, value in _values(content):
+        name = ".".join(path)
+        kind = KEYS[name].kind if name in KEYS else None
+        if isinstance(kind, FilePath):
+            value = FilePath.beside(str(file.parent), value)
+        elif isinstance(kind, Count | Factor | Span) and isinstance(value, str):
+            value = kind.parse(value)  # templates quote numbers
+        names = value if isinstance(value, Mapping) else ()
+        inner = {f".{one}": f"{file}:{lines.get((*path, one), 1)}" for one in names}
+        yield _Word(name, value, f"{file}:{lines.get(path, 1)}", inner)
+
+
+def _text(file: Path) -> str:
+    try:
+        data = file.read_bytes()
+        # Editors on Windows write a byte order mark, and PowerShell 5 redirects in UTF-16.
+        return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+    except OSError as error:
+        raise _unreadable(str(file), f"the file cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise _unreadable(str(file), "the file is not in UTF-8, as TOML has to be") from None
+
+
+def _unreadable(place: str, text: str) -> ConfigurationMistakes:
+    return ConfigurationMistakes([ConfigurationMistake("", text, place)])
+
+
+def _values(content: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield the path and the value of each key; what stands in an unknown section is not looked at."""
+    for section, inner in content.items():
+        if section in SECTIONS and section != PEERS and isinstance(inner, Mapping):
+            for name, value in inner.items():
+                yield (section, name), value
+        else:
+            yield (section,), inner

@@ -1,0 +1,157 @@
+"""What is committed, on its way to the state machine."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.validation import shown
+from orbit_net._cluster.raft.commands import decode_command
+from orbit_net._cluster.raft.core.messages import Entry, Snapshot
+from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net.errors import RaftError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterable, Iterator
+
+    from orbit_net._cluster.raft.core.messages import Ready
+    from orbit_net._cluster.raft.state_machine import AnyStateMachine, StateMachine
+    from orbit_net._cluster.raft.waiters import Waiters
+
+
+_log = logging.getLogger("orbit_net.raft")
+
+_ENTRIES: Final = 1_000
+"""Entries that are applied in one go: others have their turns between."""
+_WORK: Final = 2_000
+"""Units of work in one go, for a state machine that applies commands in steps. A unit is a few microseconds."""
+
+
+class MachineFailed(RaftError):
+    """The state machine cannot have the state that it has to have."""
+
+
+class Applier:
+    """Applies entries and restores snapshots in their order, a little in each :meth:`work`; ``waiters`` hear of it.
+
+    ``index`` is how far the state machine is.
+    """
+
+    def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int) -> None:
+        self.index = index
+        self.busy = False
+        """Whether there is something to do."""
+        self.grown = 0
+        """Bytes of commands that were applied."""
+        self._machine = machine
+        self._waiters = waiters
+        self._queue: deque[Entry | Snapshot] = deque()
+        self._restoring: Iterator[None] | None = None
+        self._stepwise = _stepwise(machine)
+        self._applying: Generator[int, None, Any] | None = None
+        self._budget = 0
+
+    def take(self, ready: Ready, leader: str | None) -> None:
+        """Take over what the core hands out for the state machine."""
+        if ready.snapshot is not None:
+            self._queue.append(ready.snapshot)
+        self._queue.extend(ready.committed)
+        for read in ready.reads:
+            self._waiters.read_confirmed(read, leader)
+        self.busy = True
+
+    def work(self) -> None:
+        """Do a part of what waits. Raises :class:`MachineFailed` where a snapshot cannot be restored."""
+        self._budget = _WORK
+        for _ in range(min(_ENTRIES, len(self._queue))):
+            first = self._queue[0]
+            if isinstance(first, Snapshot):
+                if not self._restore(first):
+                    return
+            else:
+                self._apply(first)
+                if self._applying is not None:
+                    break
+            self.index = first.index
+            self._queue.popleft()
+        self._waiters.applied(self.index)
+        self.busy = bool(self._queue)
+
+    def _restore(self, snapshot: Snapshot) -> bool:
+        """Take one step; return whether it was the last. What is left by a failure may be of no moment of the log."""
+        if self._restoring is None:
+            self._restoring = restoring(self._machine, snapshot.data)
+        try:
+            next(self._restoring)
+        except StopIteration:
+            self._restoring = None
+        except BaseException as error:
+            let_through(error)
+            text = f"the state machine cannot restore the snapshot at {snapshot.index}: {type(error).__name__}"
+            raise MachineFailed(text) from error
+        else:
+            return False
+        self._waiters.skip_to(snapshot.index, snapshot.term)
+        return True
+
+    def _apply(self, entry: Entry) -> None:
+        """Apply one entry; what the state machine raises is the proposer's, and the same on every node.
+
+        An exception that would end more than the call of whoever gets it is told as a RaftError, and logged.
+        """
+        if entry.term > self._waiters.term:
+            self._waiters.reached(entry.index, entry.term)
+        result: Any = None
+        if entry.command:
+            try:
+                result = self._execute(entry)
+            except Exception as error:  # noqa: BLE001 - a state machine may raise anything
+                if not self._waiters.failed(entry, error):
+                    _log.debug("applying %d raised %s", entry.index, shown(error))
+                return
+            except BaseException as error:  # noqa: BLE001 - likewise
+                let_through(error)
+                _log.error("applying %d failed", entry.index, exc_info=True)
+                failure = RaftError(f"the state machine failed with {type(error).__name__}")
+                failure.__cause__ = error
+                self._waiters.failed(entry, failure)
+                return
+        if entry.index in self._waiters.entries and self._applying is None:
+            self._waiters.done(entry, result)
+
+    def _execute(self, entry: Entry) -> Any:
+        """Run or resume a command. If the budget ends first, ``_applying`` is set and the result means nothing."""
+        steps, self._applying = self._applying, None
+        if steps is None:
+            self.grown += len(entry.command)
+            command = decode_command(entry.command)
+            if self._stepwise is None:
+                return self._machine.apply(entry.index, command)
+            steps = self._stepwise(entry.index, command)
+        try:
+            while self._budget > 0:
+                self._budget -= next(steps)
+        except StopIteration as end:
+            return end.value
+        self._applying = steps
+        return None
+
+
+def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, None, Any]] | None:
+    """Return the machine's ``_apply_steps``, unless its ``apply`` is overridden.
+
+    That is ``apply`` as a generator, which yields the work done since its last step. The key space has it, because
+    one command can delete millions of keys.
+    """
+    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
+    return getattr(machine, "_apply_steps", None) if "_apply_steps" in getattr(owner, "__dict__", ()) else None
+
+
+def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]:
+    """Replace the state of ``machine``, a little in each step."""
+    if is_incremental(machine):
+        yield from machine.restore_pieces(iter(data))
+    else:
+        cast("StateMachine", machine).restore(b"".join(data))

@@ -1,0 +1,277 @@
+"""Between the core's messages and ``orbit.consensus``."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.raft.core.messages import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    Entry,
+    InstallSnapshot,
+    Message,
+    Snapshot,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
+from orbit_net._cluster.raft.core.refusals import HIGHEST
+from orbit_net._cluster.raft.storage.encoding import (
+    check_name,
+    decode_entries,
+    decode_membership,
+    encode_entries,
+    encode_membership,
+)
+from orbit_net.errors import ConfigurationError, DecodeError
+from orbit_net.model import NodeId, context_of
+from orbit_net.proto.orbit.consensus import (
+    AppendEntriesRequestProto,
+    AppendEntriesResponseProto,
+    LogEntryProto,
+    PeerMessageProto,
+    TimeoutNowProto,
+    VoteRequestProto,
+    VoteResponseProto,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net.proto.orbit.consensus import SnapshotChunkProto
+
+
+_NO_OP: Final = '"HeartBeat"'
+_ANY_TERM: Final = 2**63
+
+
+@lru_cache(256)  # the same few names come with each message, and none that is long
+def node_name(text: str) -> str:
+    """Return the core's name of a node, whichever of its forms a peer writes; raises :class:`DecodeError`."""
+    try:
+        return str(NodeId.parse(check_name(text)))
+    except ConfigurationError as error:
+        raise DecodeError(f"{text[:100]!r} is not a node: {error}") from error
+
+
+def vote_to_proto(request: VoteRequest) -> VoteRequestProto:
+    """Return the message for a vote request."""
+    return VoteRequestProto(
+        term=request.term,
+        candidate_id=request.sender,
+        last_log_index=request.last_log_index,
+        last_log_term=request.last_log_term,
+        pre_vote=request.pre_vote,
+        transfer=request.transfer,
+        context=request.context,
+        keeps_log=request.keeps_log,
+        claim=request.claim,
+    )
+
+
+def vote_from_proto(message: VoteRequestProto, target: str) -> VoteRequest:
+    """Return the vote request that came to ``target``."""
+    return VoteRequest(
+        message.term,
+        node_name(message.candidate_id),
+        target,
+        message.last_log_index,
+        message.last_log_term,
+        message.pre_vote,
+        message.transfer,
+        message.context,
+        message.keeps_log,
+        message.claim,
+    )
+
+
+def vote_response_to_proto(response: VoteResponse) -> VoteResponseProto:
+    """Return the message for the answer to a vote request."""
+    return VoteResponseProto(
+        term=response.term,
+        vote_granted=response.granted,
+        voter_id=response.sender,
+        pre_vote=response.pre_vote,
+        context=response.context,
+        keeps_log=response.keeps_log,
+        newcomer=response.newcomer,
+        claim=response.claim,
+        has_log=response.has_log,
+    )
+
+
+def vote_response_from_proto(message: VoteResponseProto, target: str) -> VoteResponse:
+    """Return the answer that came to ``target``."""
+    return VoteResponse(
+        message.term,
+        node_name(message.voter_id),
+        target,
+        message.vote_granted,
+        message.pre_vote,
+        message.context,
+        message.keeps_log,
+        message.newcomer,
+        message.claim,
+        message.has_log,
+    )
+
+
+def append_to_proto(request: AppendEntriesRequest, *, packed: bool = False) -> AppendEntriesRequestProto:
+    """Return the message for an append; ``packed`` only for peers of this kind."""
+    # The compact form is that of the disk, and has no place for what observers say to each other.
+    for entry in request.entries:
+        packed = packed and not entry.context
+    return AppendEntriesRequestProto(
+        term=request.term,
+        leader_id=request.sender,
+        prev_log_index=request.prev_log_index,
+        prev_log_term=request.prev_log_term,
+        entries=[] if packed else [_entry_to_proto(entry) for entry in request.entries],
+        leader_commit=request.leader_commit,
+        context=request.context,
+        packed_entries=encode_entries(request.entries) if packed else b"",
+        admitted_log=request.admitted_log,
+    )
+
+
+def append_from_proto(message: AppendEntriesRequestProto, target: str) -> AppendEntriesRequest:
+    """Return the append that came to ``target``; raises :class:`DecodeError` for entries that do not follow."""
+    entries: Sequence[Entry] = decode_entries(message.packed_entries)
+    # Nodes of Orbit-RS do not know the packed form.
+    if message.entries:
+        entries = [_entry_from_proto(entry) for entry in message.entries]
+    # The core goes by places: an entry in the wrong one would be committed under another's index. And by terms, which
+    # only rise: the newest log wins elections.
+    term = 0
+    for place, entry in enumerate(entries, message.prev_log_index + 1):
+        if entry.index != place or not term <= entry.term <= message.term:
+            raise DecodeError(f"entry {entry.index} of term {entry.term} stands where {place} of {term} should be")
+        term = entry.term
+    return AppendEntriesRequest(
+        message.term,
+        node_name(message.leader_id),
+        target,
+        message.prev_log_index,
+        message.prev_log_term,
+        tuple(entries),
+        message.leader_commit,
+        message.context,
+        message.admitted_log,
+    )
+
+
+def append_response_to_proto(response: AppendEntriesResponse) -> AppendEntriesResponseProto:
+    """Return the message for the answer to an append."""
+    return AppendEntriesResponseProto(
+        term=response.term,
+        success=response.success,
+        follower_id=response.sender,
+        last_log_index=response.last_log_index,
+        match_index=response.match,
+        match_term=response.match_term,
+        rejected_index=response.rejected,
+        context=response.context,
+        hinted=response.keeps_log,
+        log_id=response.log_id,
+        newcomer=response.newcomer,
+    )
+
+
+def append_response_from_proto(
+    message: AppendEntriesResponseProto, target: str, request: AppendEntriesRequest | None = None
+) -> AppendEntriesResponse:
+    """Return the answer that came to ``target``.
+
+    A peer without our fields only says yes or no; what that means is known from the ``request`` that it answers.
+    """
+    match, term = message.match_index, message.match_term
+    rejected, context = message.rejected_index, message.context
+    # A node of Orbit-RS says yes or no, and how long its log is. A yes is about all that the request had; a no about
+    # the entry before it, and the log may be too short for that.
+    if not message.hinted:
+        if request is None:
+            raise DecodeError("an answer without hints can only be read beside its request")
+        context, rejected, term = request.context, request.prev_log_index, _ANY_TERM
+        match = rejected + len(request.entries) if message.success else min(rejected, message.last_log_index + 1) - 1
+    return AppendEntriesResponse(
+        message.term,
+        node_name(message.follower_id),
+        target,
+        message.success,
+        max(match, 0),
+        term,
+        rejected,
+        message.last_log_index,
+        context,
+        message.hinted,
+        message.log_id,
+        message.newcomer,
+    )
+
+
+def snapshot_from_proto(head: SnapshotChunkProto, target: str) -> InstallSnapshot:
+    """Return what the first piece of a snapshot says, without data; raises :class:`DecodeError` for what cannot be."""
+    membership = decode_membership(head.membership)
+    if membership is None:
+        raise DecodeError("the snapshot names no members")
+    if not (0 < head.last_index < HIGHEST and head.last_term <= head.term):
+        raise DecodeError(f"no snapshot of term {head.term} ends with entry {head.last_index} of {head.last_term}")
+    snapshot = Snapshot(head.last_index, head.last_term, membership)
+    return InstallSnapshot(head.term, node_name(head.leader_id), target, snapshot, head.context)
+
+
+def message_to_proto(message: Message) -> PeerMessageProto:
+    """Return what goes over ``Exchange``."""
+    match message:
+        case VoteRequest():
+            return PeerMessageProto(vote_request=vote_to_proto(message))
+        case VoteResponse():
+            return PeerMessageProto(vote_response=vote_response_to_proto(message))
+        case AppendEntriesRequest():
+            return PeerMessageProto(append_request=append_to_proto(message, packed=True))
+        case AppendEntriesResponse():
+            return PeerMessageProto(append_response=append_response_to_proto(message))
+        case TimeoutNow():
+            order = TimeoutNowProto(term=message.term, leader_id=message.sender, successor=message.successor)
+            return PeerMessageProto(timeout_now=order)
+        case InstallSnapshot():
+            raise DecodeError("a snapshot has an rpc of its own")
+
+
+def message_from_proto(message: PeerMessageProto, target: str) -> Message:
+    """Return the message that came to ``target``; raises :class:`DecodeError` for one that says nothing."""
+    if message.append_request is not None:
+        return append_from_proto(message.append_request, target)
+    if message.append_response is not None:
+        return append_response_from_proto(message.append_response, target)
+    if message.vote_request is not None:
+        return vote_from_proto(message.vote_request, target)
+    if message.vote_response is not None:
+        return vote_response_from_proto(message.vote_response, target)
+    if message.timeout_now is not None:
+        order = message.timeout_now
+        successor = node_name(order.successor) if order.successor else target
+        return TimeoutNow(order.term, node_name(order.leader_id), target, successor=successor)
+    raise DecodeError("the message is of no known kind")
+
+
+def _entry_to_proto(entry: Entry) -> LogEntryProto:
+    # The no-op with which a term begins (§8). Orbit-RS reads every command as JSON, and has one that does nothing.
+    no_op = not entry.command
+    return LogEntryProto(
+        term=entry.term,
+        index=entry.index,
+        command=_NO_OP if no_op else entry.command.decode("utf-8", "surrogateescape"),
+        timestamp=entry.timestamp,
+        membership=encode_membership(entry.membership),
+        no_op=no_op,
+        context=dict(entry.context),
+    )
+
+
+def _entry_from_proto(message: LogEntryProto) -> Entry:
+    command = b"" if message.no_op else message.command.encode()
+    membership = decode_membership(message.membership)
+    context = context_of(message.context.items()) if message.context else ()
+    return Entry(message.term, message.index, command, membership, message.timestamp, context)

@@ -1,0 +1,62 @@
+"""A dictionary whose state of one moment can be read while it changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, MutableMapping
+from typing import Final, Generic, TypeVar
+
+from orbit_net._base.public import set_module
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_PARTS: Final = 4_096
+"""So that a part of a million keys is copied in some microseconds, and written in a millisecond."""
+
+
+@set_module("orbit_net.raft")
+class CopyOnWriteDict(MutableMapping[K, V], Generic[K, V]):
+    """A dictionary in parts, in no order. :meth:`freeze` costs the same for ten keys and for ten million.
+
+    A write copies the part it goes to if that is frozen: once for each part and :meth:`freeze`.
+    """
+
+    __slots__ = ("_frozen", "_parts")
+
+    def __init__(self) -> None:
+        self._parts: list[dict[K, V]] = [{} for _ in range(_PARTS)]
+        self._frozen = bytearray(_PARTS)
+
+    def freeze(self) -> list[dict[K, V]]:
+        """Return everything that is here now, in parts that do not change any more: do not change them either."""
+        self._frozen = bytearray(b"\1" * _PARTS)
+        return self._parts.copy()
+
+    def _thaw(self, place: int) -> None:
+        self._parts[place] = self._parts[place].copy()
+        self._frozen[place] = 0
+
+    def __getitem__(self, key: K) -> V:
+        return self._parts[hash(key) % _PARTS][key]
+
+    def __setitem__(self, key: K, value: V) -> None:
+        place = hash(key) % _PARTS
+        if self._frozen[place]:
+            self._thaw(place)
+        self._parts[place][key] = value
+
+    def __delitem__(self, key: K) -> None:
+        place = hash(key) % _PARTS
+        if self._frozen[place]:
+            self._thaw(place)
+        del self._parts[place][key]
+
+    def __iter__(self) -> Iterator[K]:
+        for part in self._parts:
+            yield from part
+
+    def __len__(self) -> int:
+        return sum(map(len, self._parts))
+
+    def __repr__(self) -> str:
+        return f"<CopyOnWriteDict, {len(self)} keys>"

@@ -1,0 +1,120 @@
+"""What observers are told of one node of a cluster. Loaded only where there are some."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+import anyio
+
+from orbit_net._base.observe.raft import (
+    ApplyLag,
+    EntryPhase,
+    ProposalEnded,
+    ProposalStarted,
+    RaftCommitted,
+    SnapshotInstalled,
+    proposal_numbers,
+)
+from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.raft.waiters import Waiter
+from orbit_net.errors import OutcomeUnknown
+from orbit_net.model import context_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._cluster.raft.core.messages import Context, Entry, Ready
+
+
+class ReportedWaiter(Waiter):
+    """Waits for the outcome of a proposal on ``node``, and tells it."""
+
+    __slots__ = ("_node", "_number", "began")
+
+    def __init__(self, node: str) -> None:
+        super().__init__()
+        self._node = node
+        self._number = next(proposal_numbers)
+        self.began = anyio.current_time()
+        fields: list[tuple[str, str]] = []
+        if observed.raft is not None and observed.raft[ProposalStarted]:
+            observed.raft.tell(ProposalStarted(self._number, node, fields))
+        self.context = context_of(fields)
+
+    async def settle(self) -> None:
+        """Wait; neither a result nor an error means that the time is up, or that the proposer waits no more."""
+        try:
+            await super().settle()
+        finally:
+            outcome = OutcomeUnknown.__name__
+            if self.done:
+                outcome = "applied" if self._error is None else type(self._error).__name__
+            if observed.raft is not None:
+                seconds = anyio.current_time() - self.began
+                observed.raft.tell(ProposalEnded(self._number, self._node, seconds, outcome))
+
+
+class NodeReport:
+    """Tells of the log of ``node``, and of each phase of the entries that observers follow."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._logged: dict[int, float] = {}
+        """When an entry that is followed came into the log, by its index."""
+        self._committed: deque[tuple[Entry, float]] = deque()
+        """Those that wait for the state machine, and since when."""
+
+    def proposal(self) -> ReportedWaiter:
+        """Tell that a command is proposed; return its waiter, which tells the outcome."""
+        return ReportedWaiter(self._node)
+
+    def appended(self, waiter: ReportedWaiter) -> None:
+        """Take note that the command is in the log of this node, which leads."""
+        self._tell(waiter.index, "append", waiter.began, waiter.context)
+
+    def logged(self, entries: Sequence[Entry]) -> None:
+        """Take note of what the storage is given."""
+        now = anyio.current_time()
+        self._logged.update((entry.index, now) for entry in entries if entry.context)
+
+    def stored(self, entries: Sequence[Entry]) -> None:
+        """Take note of what is durable here."""
+        for entry in entries if self._logged else ():
+            if entry.index in self._logged:
+                self._tell(entry.index, "fsync", self._logged[entry.index], entry.context)
+
+    def handed_out(self, ready: Ready) -> None:
+        """Tell what the state machine gets."""
+        audience = observed.raft
+        if audience is None:
+            return
+        if ready.snapshot is not None:
+            audience.tell(SnapshotInstalled(self._node, ready.snapshot.index))
+        if ready.committed:
+            last = ready.committed[-1].index
+            audience.tell(RaftCommitted(self._node, last, len(ready.committed)))
+            if self._logged:
+                self._commit(ready.committed, last)
+
+    def _commit(self, entries: Sequence[Entry], last: int) -> None:
+        now = anyio.current_time()
+        for entry in entries:
+            if entry.index in self._logged:
+                self._tell(entry.index, "commit", self._logged[entry.index], entry.context)
+                self._committed.append((entry, now))
+        # Another leader's entry may have taken the place of one that is followed.
+        self._logged = {index: since for index, since in self._logged.items() if index > last}
+
+    def applied(self, index: int, committed: int) -> None:
+        """Tell how far the state machine is, and how much it has before it."""
+        while self._committed and self._committed[0][0].index <= index:
+            entry, since = self._committed.popleft()
+            self._tell(entry.index, "apply", since, entry.context)
+        if observed.raft is not None:
+            observed.raft.tell(ApplyLag(self._node, index, committed - index))
+
+    def _tell(self, index: int, phase: str, since: float, context: Context) -> None:
+        if context and observed.raft is not None:
+            seconds = anyio.current_time() - since
+            observed.raft.tell(EntryPhase(self._node, index, phase, seconds, context))

@@ -1,0 +1,345 @@
+"""The way to one other node: a channel of its own, an outbox that drops, and a new connection after each failure."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+from anyio import to_thread
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._cluster.raft.convert import (
+    append_response_from_proto,
+    append_to_proto,
+    message_from_proto,
+    message_to_proto,
+    vote_response_from_proto,
+    vote_to_proto,
+)
+from orbit_net._cluster.raft.core.messages import (
+    AppendEntriesRequest,
+    InstallSnapshot,
+    Message,
+    VoteRequest,
+    VoteResponse,
+)
+from orbit_net._cluster.raft.recognition import OTHER_CLUSTER
+from orbit_net._cluster.raft.storage.encoding import encode_membership
+from orbit_net.errors import DecodeError, OrbitError, RpcError
+from orbit_net.proto.orbit.consensus import SnapshotChunkProto
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Mapping
+
+    from anyio.abc import TaskGroup
+
+    from orbit_net._cluster.raft.core.messages import AppendEntriesResponse
+    from orbit_net._cluster.raft.transport import Receiver
+    from orbit_net.client import Channel
+
+
+_log = logging.getLogger("orbit_net.raft")
+
+_OUTBOX: Final = 256
+"""Messages that wait for the connection: more than the window of unanswered appends, so that a burst fits."""
+_PAUSE: Final = 0.05
+"""Seconds between two connections: a heartbeat, for a node that is back should hear it before it is a candidate."""
+_REPORT: Final = 0.1
+_CLOSE_GRACE: Final = 0.2
+_CHUNK: Final = 262_144
+
+
+class RaftPeer:
+    """Messages to ``peer`` in their order, and the answers to ``receiver``.
+
+    ``make_channel`` makes one for each connection; after ``silence`` seconds without any answer it is given up. Each
+    call begins with what ``metadata`` returns then. What cannot be sent is dropped, and the receiver is told once for
+    each connection that ended. ``report_cluster`` is called with whether the peer has rejected the cluster ID. A
+    ``trusted`` peer without ``Exchange`` is never sent a pre-vote.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        peer: str,
+        address: str,
+        receiver: Receiver,
+        *,
+        make_channel: Callable[[str], Channel],
+        metadata: Callable[[], Mapping[str, str]],
+        report_cluster: Callable[[bool], None],
+        silence: float,
+        trusted: bool = False,
+    ) -> None:
+        self.peer = peer
+        self.dropped = 0
+        self.connections = 0
+        self.legacy = False
+        """Whether the peer refused ``Exchange`` and is asked call by call."""
+        self._node = node
+        self._address = address
+        self._receiver = receiver
+        self._make_channel = make_channel
+        self._metadata = metadata
+        self._report_cluster = report_cluster
+        self._silence = silence
+        self._trusted = trusted
+        self._outbox: deque[Message] = deque()
+        self._snapshot: InstallSnapshot | None = None
+        self._work = Signal()
+        self._session: anyio.CancelScope | None = None
+        self._unanswered_since: float | None = None
+        self._away = LogGate.for_connections()
+        self._defects = LogGate(OUTAGE)
+        self._behind = LogGate(OUTAGE)
+        self._unproven: list[Message] = []  # sent before the peer has shown that it knows Exchange
+
+    def send(self, message: Message) -> None:
+        """Queue a message, or drop it when too many wait."""
+        if isinstance(message, InstallSnapshot):
+            # A newer one has all that the one before it had, which need not be sent any more.
+            self._snapshot = message
+        elif len(self._outbox) >= _OUTBOX:
+            self.dropped += 1
+            return
+        else:
+            self._outbox.append(message)
+        self._work.set()
+
+    def move(self, address: str) -> None:
+        """Reach the peer at another address from now on: the connection is given up."""
+        if address != self._address:
+            self._address = address
+            if self._session is not None:
+                self._session.cancel()
+
+    async def run(self) -> None:
+        """Connect whenever there is something to send, until cancelled."""
+        while True:
+            while not self._outbox and self._snapshot is None:
+                await self._work.wait()
+            self.connections += 1
+            self._unanswered_since = None
+            try:
+                await self._connect()
+            except OrbitError as error:
+                self._note(error)
+            except BaseException as error:  # noqa: BLE001 - an interceptor of the user's may raise anything
+                let_through(error)
+                self._note(error)
+            # Raft sends again what still matters. What has waited for this connection is of another moment, and would
+            # reach the peer before what is said now.
+            self._outbox.clear()
+            self._snapshot = None
+            self._receiver.unreachable(self.peer)
+            await anyio.sleep(_PAUSE)
+
+    def _note(self, error: BaseException) -> None:
+        """Tell the log of a connection that has failed."""
+        now = anyio.current_time()
+        self._report_cluster(isinstance(error, RpcError) and error.message == OTHER_CLUSTER)
+        away = isinstance(error, OrbitError)
+        level = self._away.level(now) if away else self._defects.level(now, logging.ERROR)
+        text = "%s has no connection to %s at %s, and goes on trying: %s"
+        values = self._node, self.peer, self._address, str(error) or type(error).__name__
+        extra = {"node": self._node, "peer": self.peer}
+        _log.log(level, text, *values, exc_info=None if away else error, extra=extra)
+
+    async def _connect(self) -> None:
+        with anyio.CancelScope() as scope:
+            async with self._make_channel(self._address) as channel:
+                try:
+                    await self._converse(RaftConsensusStub(channel))
+                finally:
+                    scope.deadline = anyio.current_time() + _CLOSE_GRACE
+
+    async def _converse(self, stub: RaftConsensusStub) -> None:
+        with anyio.CancelScope() as self._session:
+            self.legacy = False
+            self._unproven = []
+            try:
+                await self._exchange(stub)
+            except RpcError as error:
+                if error.status is not Status.UNIMPLEMENTED:
+                    raise
+                # What has gone into the stream was not taken in. It goes back to the front, for the first of it may be
+                # a request for a vote, and to lose that costs an election timeout.
+                self.legacy = True
+                self._outbox.extendleft(reversed(self._unproven))
+                await self._ask_one_by_one(stub)
+
+    async def _next(self) -> Message | None:
+        """Wait for something to send; None for the snapshot."""
+        while not self._outbox:
+            if self._snapshot is not None:
+                return None
+            await self._work.wait()
+        return self._outbox.popleft()
+
+    # --- peers of this kind ----------------------------------------------------------------------
+
+    async def _exchange(self, stub: RaftConsensusStub) -> None:
+        failures: list[OrbitError] = []
+
+        async def guarded(action: Callable[[], Any]) -> None:
+            try:
+                await action()
+            except OrbitError as error:
+                # The three fail together when the connection does: the first says why, and a group of exceptions would
+                # say it thrice.
+                failures.append(error)
+            tasks.cancel_scope.cancel()
+
+        proven = False
+        async with stub.exchange(metadata=self._metadata()) as stream:
+
+            async def receive() -> None:
+                nonlocal proven
+                async for answer in stream:
+                    self._unanswered_since = None
+                    if not proven:
+                        proven = True
+                        self._away.reset()
+                        self._report_cluster(False)
+                    self._unproven.clear()
+                    message = message_from_proto(answer, self._node)
+                    if message.sender != self.peer:  # asked here, for this is done all the time
+                        self._check(message)
+                    self._receiver.receive(message)
+
+            async def send() -> None:
+                while True:
+                    message = await self._next()
+                    if message is None:
+                        self._start_snapshot(tasks, stub)
+                        continue
+                    if self._unanswered_since is None:
+                        self._unanswered_since = anyio.current_time()
+                    if not proven and len(self._unproven) < _OUTBOX:
+                        self._unproven.append(message)
+                    await stream.send_message(message_to_proto(message))
+
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(guarded, receive)
+                tasks.start_soon(guarded, send)
+                tasks.start_soon(guarded, self._watch)
+            stream.close()
+        if failures:
+            raise failures[0]
+
+    def _check(self, answer: Message) -> Message:
+        if answer.sender != self.peer:  # the address is another node's by now, or this one votes for others
+            raise DecodeError(f"{self.peer} answers as {answer.sender}")
+        return answer
+
+    async def _watch(self) -> None:
+        """Return when nothing was answered for too long: the other end may be gone without a word."""
+        while True:
+            await anyio.sleep(self._silence / 4)
+            since = self._unanswered_since
+            if since is not None and anyio.current_time() - since > self._silence:
+                return
+
+    def _start_snapshot(self, tasks: TaskGroup, stub: RaftConsensusStub) -> None:
+        request, self._snapshot = self._snapshot, None
+        assert request is not None
+        tasks.start_soon(self._send_snapshot, stub, request)
+
+    async def _send_snapshot(self, stub: RaftConsensusStub, request: InstallSnapshot) -> None:
+        """Send one snapshot beside the other messages, so that heartbeats do not wait for it."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._report_snapshot)
+            try:
+                answer = await stub.install_snapshot(_chunks(request), metadata=self._metadata())
+                self._receiver.receive(self._check(append_response_from_proto(answer, self._node)))
+            except OrbitError as error:
+                _log.log(self._behind.level(anyio.current_time()), "the snapshot for %s failed: %s", self.peer, error)
+                self._receiver.unreachable(self.peer)
+            tasks.cancel_scope.cancel()
+
+    async def _report_snapshot(self) -> None:
+        """Tell while the call lasts that it does: a large state travels for longer than a leader would wait."""
+        while True:
+            self._receiver.snapshot_travels(self.peer)
+            await anyio.sleep(_REPORT)
+
+    # --- peers without Exchange ------------------------------------------------------------------
+
+    async def _ask_one_by_one(self, stub: RaftConsensusStub) -> None:
+        has_pre_vote: bool | None = False if self._trusted else None
+        while True:
+            message = await self._next()
+            if has_pre_vote is None and isinstance(message, VoteRequest) and message.pre_vote:
+                # A peer that keeps a log also knows pre-votes. A request of term 0 finds that out and raises no term.
+                probe = replace(message, term=0)
+                has_pre_vote = (await ask_vote(stub, probe, self._silence, self._metadata())).keeps_log
+            match message:
+                case VoteRequest(pre_vote=True) if not has_pre_vote:
+                    # It has no pre-vote, so it cannot object; to ask it would raise its term.
+                    answer: Message = VoteResponse(
+                        message.term,
+                        self.peer,
+                        self._node,
+                        True,
+                        pre_vote=True,
+                        context=message.context,
+                        keeps_log=False,
+                    )
+                case VoteRequest():
+                    answer = await ask_vote(stub, message, self._silence, self._metadata())
+                case AppendEntriesRequest():
+                    answer = await ask_append(stub, message, self._silence, self._metadata())
+                case None:
+                    self._snapshot = None
+                    level = self._behind.level(anyio.current_time())
+                    _log.log(level, "%s needs a snapshot and has no way to take one", self.peer)
+                    self._receiver.unreachable(self.peer)
+                    continue
+                case _:
+                    continue
+            self._away.reset()
+            self._report_cluster(False)
+            self._receiver.receive(self._check(answer))
+
+    def __repr__(self) -> str:
+        return f"<RaftPeer to {self.peer} at {self._address}, {len(self._outbox)} waiting, {self.dropped} dropped>"
+
+
+async def ask_vote(
+    stub: RaftConsensusStub, request: VoteRequest, timeout: float, metadata: Mapping[str, str]
+) -> VoteResponse:
+    """Ask by ``RequestVote``."""
+    answer = await stub.request_vote(vote_to_proto(request), timeout=timeout, metadata=metadata)
+    return vote_response_from_proto(answer, request.sender)
+
+
+async def ask_append(
+    stub: RaftConsensusStub, request: AppendEntriesRequest, timeout: float, metadata: Mapping[str, str]
+) -> AppendEntriesResponse:
+    """Ask by ``AppendEntries``."""
+    answer = await stub.append_entries(append_to_proto(request), timeout=timeout, metadata=metadata)
+    return append_response_from_proto(answer, request.sender, request)
+
+
+async def _chunks(request: InstallSnapshot) -> AsyncIterator[SnapshotChunkProto]:
+    """Yield a head without data, and then the data, which is read from the disk as the peer takes it."""
+    snapshot = request.snapshot
+    yield SnapshotChunkProto(
+        term=request.term,
+        leader_id=request.sender,
+        context=request.context,
+        last_index=snapshot.index,
+        last_term=snapshot.term,
+        membership=encode_membership(snapshot.membership),
+    )
+    pieces = iter(snapshot.data)
+    while (piece := await to_thread.run_sync(next, pieces, None)) is not None:
+        for start in range(0, len(piece), _CHUNK):
+            yield SnapshotChunkProto(data=piece[start : start + _CHUNK])

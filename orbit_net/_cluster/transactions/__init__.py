@@ -1,0 +1,1 @@
+"""Distributed transactions by two-phase commit."""

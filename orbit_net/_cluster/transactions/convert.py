@@ -1,0 +1,316 @@
+"""Between the messages of transactions and ``orbit.transactions``.
+
+Every converter has ``to_proto`` and ``from_proto``. They are inverse to each other but for what the wire has no words
+for: the kind of an actor's key (see :func:`~orbit_net.transactions.as_text`), and fractions of a millisecond.
+``from_proto`` raises :class:`~orbit_net.errors.DecodeError` whose text begins with the path of what is wrong.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from orbit_net._base.public import set_module
+from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.model.convert import built, number_of, required
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Commit,
+    Prepare,
+    QueryStatus,
+    Read,
+    StateKind,
+    StatusResponse,
+    TransactionMessage,
+    TransactionOperation,
+    TransactionState,
+    TransactionVote,
+    Vote,
+    VoteKind,
+)
+from orbit_net._cluster.transactions.transaction_id import TransactionId
+from orbit_net.errors import ConfigurationError, DecodeError
+from orbit_net.model import AddressableReference, NodeId, context_of, key_from_text
+from orbit_net.proto.orbit.transactions import (
+    AbortMessage,
+    AckMessage,
+    ActorStateMessage,
+    CommitMessage,
+    PrepareMessage,
+    QueryStatusMessage,
+    ReadMessage,
+    StatusResponseMessage,
+    Target,
+    TransactionIdProto,
+    TransactionMessageProto,
+    TransactionOperationProto,
+    TransactionStateProto,
+    TransactionStateProtoStateType,
+    TransactionVoteProto,
+    TransactionVoteProtoVoteType,
+    VoteMessage,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+Part = TypeVar("Part")
+
+_LONGEST: Final = 1_000
+"""Characters of a node's name: several times those of a host's. It is kept, and said again in errors and logs."""
+
+
+def node_of(field: str, name: str) -> NodeId:
+    """Return the node with a name in any of Orbit's forms. Raises :class:`DecodeError`."""
+    if len(name) > _LONGEST:
+        raise DecodeError(f"{field}: it has {len(name)} characters; a node's name has {_LONGEST} at most")
+    try:
+        return _parsed(name)
+    except ConfigurationError as error:
+        raise DecodeError(f"{field}: {error}") from error
+
+
+_parsed: Final = lru_cache(1_024)(NodeId.parse)
+"""Every message names the same few nodes."""
+
+
+def _actor(field: str, actor_type: str, key: str) -> AddressableReference:
+    return built(field, lambda: AddressableReference(actor_type, key_from_text(key)))
+
+
+@set_module("orbit_net.transactions")
+class TargetConverter:
+    """An actor's name ↔ ``Target``."""
+
+    @staticmethod
+    def to_proto(reference: AddressableReference) -> Target:
+        """Return the message for an actor."""
+        return Target(actor_type=reference.addressable_type, actor_key=str(reference.key))
+
+    @staticmethod
+    def from_proto(message: Target) -> AddressableReference:
+        """Return the actor; its key is text, or no key."""
+        return _actor("Target.actor_type", message.actor_type, message.actor_key)
+
+
+@set_module("orbit_net.transactions")
+class TransactionIdConverter:
+    """:class:`TransactionId` ↔ ``TransactionIdProto``."""
+
+    @staticmethod
+    def to_proto(transaction_id: TransactionId) -> TransactionIdProto:
+        """Return the message for an id."""
+        return TransactionIdProto(
+            id=transaction_id.id,
+            coordinator_node=str(transaction_id.coordinator),
+            created_at=transaction_id.created_at,
+            log_id=transaction_id.log_id,
+            number=transaction_id.number,
+            previous_attempts=transaction_id.previous_attempts,
+            context=dict(transaction_id.context),
+        )
+
+    @staticmethod
+    def from_proto(message: TransactionIdProto) -> TransactionId:
+        """Return the id; the coordinator may be written in any of Orbit's forms."""
+        node = node_of("TransactionIdProto.coordinator_node", message.coordinator_node)
+        # Either may be what is refused, and the error names it.
+        field = "TransactionIdProto.created_at" if message.created_at < 0 else "TransactionIdProto.id"
+        context = context_of(message.context.items()) if message.context else ()
+        own = (message.log_id, message.number, message.previous_attempts, context)
+        return built(field, lambda: TransactionId(message.id, node, message.created_at, *own))
+
+
+@set_module("orbit_net.transactions")
+class TransactionOperationConverter:
+    """:class:`TransactionOperation` ↔ ``TransactionOperationProto``."""
+
+    @staticmethod
+    def to_proto(operation: TransactionOperation) -> TransactionOperationProto:
+        """Return the message for an operation."""
+        return TransactionOperationProto(
+            operation_id=operation.operation_id,
+            target_actor_type=operation.target_actor.addressable_type,
+            target_actor_key=str(operation.target_actor.key),
+            operation_type=operation.operation_type,
+            operation_data=operation.data_text,
+            compensation_data=operation.compensation_text,
+        )
+
+    @staticmethod
+    def from_proto(message: TransactionOperationProto) -> TransactionOperation:
+        """Return the operation; its data must be JSON."""
+        name = "TransactionOperationProto"
+        target = _actor(f"{name}.target_actor_type", message.target_actor_type, message.target_actor_key)
+        try:
+            return TransactionOperation.from_json(
+                message.operation_id,
+                target,
+                message.operation_type,
+                message.operation_data,
+                message.compensation_data,
+            )
+        except ConfigurationError as error:
+            field = "operation_type" if message.operation_id else "operation_id"
+            raise DecodeError(f"{name}.{field}: {error}") from error
+        except ValueError:
+            _json(f"{name}.operation_data", message.operation_data)
+            _json(f"{name}.compensation_data", message.compensation_data or "null")
+            raise
+
+
+def _json(field: str, text: str) -> Any:
+    try:
+        return read_json(text)
+    except ValueError as error:
+        raise DecodeError(f"{field}: it is not JSON: {error}") from None
+
+
+@set_module("orbit_net.transactions")
+class TransactionVoteConverter:
+    """:class:`TransactionVote` ↔ ``TransactionVoteProto``."""
+
+    @staticmethod
+    def to_proto(vote: TransactionVote) -> TransactionVoteProto:
+        """Return the message for a vote."""
+        return TransactionVoteProto(
+            vote_type=TransactionVoteProtoVoteType(int(vote.kind)),
+            reason=vote.reason,
+            retryable=vote.retryable,
+            state=vote.state,
+        )
+
+    @staticmethod
+    def from_proto(message: TransactionVoteProto) -> TransactionVote:
+        """Return the vote; an unknown kind is refused, for nothing may be taken for a yes."""
+        kind = number_of(VoteKind, "TransactionVoteProto.vote_type", message.vote_type)
+        if message.state is not None:
+            _json("TransactionVoteProto.state", message.state)
+        return TransactionVote(kind, message.reason, message.retryable, message.state)
+
+
+@set_module("orbit_net.transactions")
+class TransactionStateConverter:
+    """:class:`TransactionState` ↔ ``TransactionStateProto``."""
+
+    @staticmethod
+    def to_proto(state: TransactionState) -> TransactionStateProto:
+        """Return the message for a state."""
+        return TransactionStateProto(state_type=TransactionStateProtoStateType(int(state.kind)), details=state.details)
+
+    @staticmethod
+    def from_proto(message: TransactionStateProto) -> TransactionState:
+        """Return the state; an unknown kind is refused, for nobody may guess how a transaction ended."""
+        kind = number_of(StateKind, "TransactionStateProto.state_type", message.state_type)
+        return TransactionState(kind, message.details)
+
+
+def _milliseconds(seconds: float) -> int:
+    """Return the fewest whole milliseconds that are not less than ``seconds``; what they say comes back the same."""
+    nearest = round(seconds * 1_000)
+    return nearest if nearest / 1_000 >= seconds else nearest + 1
+
+
+@set_module("orbit_net.transactions")
+class TransactionMessageConverter:
+    """:data:`TransactionMessage` ↔ ``TransactionMessageProto``."""
+
+    @staticmethod
+    def to_proto(message: TransactionMessage) -> TransactionMessageProto:
+        """Return what goes over the wire."""
+        of = TransactionIdConverter.to_proto(message.transaction_id)
+        match message:
+            case Prepare():
+                operations = list(map(TransactionOperationConverter.to_proto, message.operations))
+                timeout = _milliseconds(message.timeout)
+                prepare = PrepareMessage(transaction_id=of, operations=operations, timeout_ms=timeout)
+                return TransactionMessageProto(prepare=prepare)
+            case Vote(participant=participant):
+                actor_type, key = participant.addressable_type, str(participant.key)
+                vote = TransactionVoteConverter.to_proto(message.vote)
+                return TransactionMessageProto(
+                    vote=VoteMessage(transaction_id=of, participant_type=actor_type, participant_key=key, vote=vote)
+                )
+            case Commit():
+                return TransactionMessageProto(commit=CommitMessage(transaction_id=of))
+            case Abort():
+                return TransactionMessageProto(abort=AbortMessage(transaction_id=of, reason=message.reason))
+            case Acknowledge(participant=participant):
+                return TransactionMessageProto(
+                    acknowledge=AckMessage(
+                        transaction_id=of,
+                        participant_type=participant.addressable_type,
+                        participant_key=str(participant.key),
+                        success=message.success,
+                        error=message.error,
+                    )
+                )
+            case QueryStatus():
+                return TransactionMessageProto(query_status=QueryStatusMessage(transaction_id=of))
+            case StatusResponse():
+                state = TransactionStateConverter.to_proto(message.state)
+                return TransactionMessageProto(status_response=StatusResponseMessage(transaction_id=of, state=state))
+            case Read():
+                return TransactionMessageProto(read=ReadMessage(transaction_id=of))
+            case ActorState():
+                return TransactionMessageProto(actor_state=ActorStateMessage(transaction_id=of, state=message.state))
+
+    @staticmethod
+    def from_proto(message: TransactionMessageProto) -> TransactionMessage:
+        """Return the message; exactly what its kind needs must be there."""
+        for field, convert in _KINDS.items():
+            part = getattr(message, field)
+            if part is not None:
+                return convert(f"TransactionMessageProto.{field}", part)
+        raise DecodeError("TransactionMessageProto.message_type: none of its kinds is set")
+
+
+def _id(field: str, part: Any) -> TransactionId:
+    return required(f"{field}.transaction_id", TransactionIdConverter.from_proto, part.transaction_id)
+
+
+def _prepare(field: str, part: PrepareMessage) -> Prepare:
+    operations = tuple(
+        required(f"{field}.operations[{place}]", TransactionOperationConverter.from_proto, operation)
+        for place, operation in enumerate(part.operations)
+    )
+    identity = _id(field, part)
+    return built(f"{field}.timeout_ms", lambda: Prepare(identity, operations, part.timeout_ms / 1_000))
+
+
+def _vote(field: str, part: VoteMessage) -> Vote:
+    vote = required(f"{field}.vote", TransactionVoteConverter.from_proto, part.vote)
+    participant = _actor(f"{field}.participant_type", part.participant_type, part.participant_key)
+    return Vote(_id(field, part), participant, vote)
+
+
+def _acknowledge(field: str, part: AckMessage) -> Acknowledge:
+    participant = _actor(f"{field}.participant_type", part.participant_type, part.participant_key)
+    return Acknowledge(_id(field, part), participant, part.success, part.error)
+
+
+def _status_response(field: str, part: StatusResponseMessage) -> StatusResponse:
+    state = required(f"{field}.state", TransactionStateConverter.from_proto, part.state)
+    return StatusResponse(_id(field, part), state)
+
+
+def _actor_state(field: str, part: ActorStateMessage) -> ActorState:
+    _json(f"{field}.state", part.state)
+    return ActorState(_id(field, part), part.state)
+
+
+_KINDS: dict[str, Callable[[str, Any], TransactionMessage]] = {
+    "prepare": _prepare,
+    "vote": _vote,
+    "commit": lambda field, part: Commit(_id(field, part)),
+    "abort": lambda field, part: Abort(_id(field, part), part.reason),
+    "acknowledge": _acknowledge,
+    "query_status": lambda field, part: QueryStatus(_id(field, part)),
+    "status_response": _status_response,
+    "read": lambda field, part: Read(_id(field, part)),
+    "actor_state": _actor_state,
+}
+"""How each kind is read; the names are those of the fields of the oneof."""

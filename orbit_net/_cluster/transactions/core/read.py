@@ -1,0 +1,46 @@
+"""Operations that read: they take part in a transaction as others do."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.transactions.core.messages import TransactionOperation
+from orbit_net.errors import TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit_net.model import AddressableReference
+
+
+READ: Final = "orbit.read"
+"""The type of an operation that reads. Its data is None to have the state with the vote, or what the state must be."""
+
+
+def reading(operation_id: str, actor: AddressableReference, text: str | None = None) -> TransactionOperation:
+    """Return an operation that reads the state, or wants it to be still ``text``, which was read before."""
+    return TransactionOperation(operation_id, actor, READ, None if text is None else _digest(text))
+
+
+def is_read(operation: TransactionOperation) -> bool:
+    """Whether an operation changes nothing."""
+    return operation.operation_type == READ
+
+
+def asks_for_state(operations: Iterable[TransactionOperation]) -> bool:
+    """Whether the vote is to have the state."""
+    return any(is_read(operation) and operation.operation_data is None for operation in operations)
+
+
+def check_unchanged(actor: AddressableReference, text: str, operations: Iterable[TransactionOperation]) -> None:
+    """Raise :class:`TransactionRefused`, to be tried again, if an operation has read another state than ``text``."""
+    for operation in operations:
+        if is_read(operation) and operation.operation_data not in (None, _digest(text)):
+            error = TransactionRefused(f"{actor} has changed since it was read")
+            error.retryable = True
+            raise error
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()

@@ -1,0 +1,250 @@
+"""Logs on disk: each is a log in memory, and the records that make it again."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from threading import Lock
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from orbit_net._base.deprecation import warn_deprecated
+from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.records import DecisionRecord, KeptRecord, Opened
+from orbit_net._cluster.transactions.encoding import decode_record, encode_record
+from orbit_net._cluster.transactions.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
+from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.wal import LocalFiles, RecordLog
+from orbit_net._cluster.wal.folders import TRANSACTION_LOG, check_folder, decoding, names_in
+from orbit_net._cluster.wal.migration import Migration, warn_of_unused
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from random import Random
+    from types import UnionType
+
+    from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions, VoteRecord
+    from orbit_net._cluster.transactions.encoding import AnyRecord
+    from orbit_net._cluster.transactions.format1 import Tables
+    from orbit_net._cluster.wal import Files
+
+
+_PIECE: Final = 64
+"""Records of a checkpoint that are encoded at one go: the event loop waits for the interpreter so long, some 0.3 ms."""
+
+_DECISIONS_LOST: Final = (
+    "Nobody may guess how the transactions in it end, so do not use an older copy: move the directory away and start "
+    "with a new one. Participants in doubt will say so, and 'orbit-net tx resolve' ends it for them"
+)
+_VOTES_LOST: Final = (
+    "Only this directory has the states of its actors, and an older copy lacks what was committed since. Move the "
+    "directory away: a node then rejects its accounts until 'orbit-net members accept-loss' or a restore of the cluster"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Kind:
+    """What differs between decision logs and vote logs. ``name`` is that of its folder in a transaction folder."""
+
+    name: str
+    records: UnionType
+    tables: Tables
+    advice: str
+
+    def directory_for(self, database: Path) -> Path:
+        """Return the directory of the log that replaces a database of format 1."""
+        return database.with_name(self.name if database.name == f"{self.name}.db" else f"{database.name}.d")
+
+
+_DECISIONS: Final = _Kind("decisions", DecisionRecord, DECISION_TABLES, _DECISIONS_LOST)
+_VOTES: Final = _Kind("votes", KeptRecord, VOTE_TABLES, _VOTES_LOST)
+
+
+class _Content(Protocol):
+    """What a log holds, in memory."""
+
+    def write(self, records: Any) -> None: ...
+
+    def records(self) -> Iterable[AnyRecord]: ...
+
+
+class _DiskRecords:
+    """A :class:`~orbit_net._cluster.wal.RecordLog` of what is written to ``content``."""
+
+    blocking = True
+
+    def __init__(
+        self, content: _Content, directory: Path | str, kind: _Kind, files: Files | None, random: Random | None
+    ) -> None:
+        self.writes = 0
+        self._content = content
+        self._kind = kind
+        self._files = files or LocalFiles()
+        self._log = RecordLog(directory, advice=kind.advice, files=self._files, random=random)
+        path = self._log.path
+        # The database of format 1 that this log replaces.
+        self._database = path.with_suffix(".db") if path.name == kind.name else None
+        self._lock = Lock()  # a checkpoint has the content behind one batch, not amid two
+
+    def _read(self) -> None:
+        """Raises :class:`StorageError`, and :class:`StorageDamaged` for what is not as it was written."""
+        check_folder(self._log.path, TRANSACTION_LOG, self._files)
+        batches = self._log.load()
+        try:
+            with decoding(self._log.path, TRANSACTION_LOG):
+                for piece in self._log.read_checkpoint():
+                    self._replay(piece.splitlines())
+                for batch in batches:
+                    self._replay(batch.records)
+            self._migrate()
+        except BaseException:
+            self.close()
+            raise
+
+    def _replay(self, lines: Iterable[bytes]) -> None:
+        records = [decode_record(line) for line in lines]
+        if not all(isinstance(record, self._kind.records) for record in records):
+            raise TypeError(f"it is not a log of {self._kind.name}")
+        self._content.write(records)
+
+    def _migrate(self) -> None:
+        """Add the content of the log's database of format 1, or finish a migration that was interrupted."""
+        migration, database = Migration(self._log.path, self._files), self._database
+        if database is None:
+            if migration.started:
+                raise StorageError(f"{self._log.path} has an unfinished migration: open it by the path that started it")
+            return
+
+        def find() -> list[str]:
+            return [name for name in database_files(database) if name in names_in(database.parent, self._files)]
+
+        def read(folder: Path) -> list[AnyRecord]:
+            return read_format1(folder / database.name, self._kind.tables)
+
+        def write(folder: Path) -> None:
+            self._content.write(read(folder))
+            self.checkpoint()
+
+        # Decisions of two logs can be merged. States cannot: the newer ones did not start from the older ones.
+        if self._kind is _VOTES and any(self._content.records()) and not migration.started:
+            if find():
+                warn_of_unused(database, self._log.path)
+            return
+        migration.move(database.parent, find, read)
+        migration.convert(write)
+
+    def _write(self, records: Sequence[AnyRecord]) -> None:
+        self.writes += 1
+        with self._lock:
+            self._log.append([encode_record(record) for record in records])
+            self._content.write(records)
+
+    @property
+    def log_id(self) -> int:
+        """The random ID that the log got when it was created; 0 before ``load()``."""
+        return self._log.log_id
+
+    @property
+    def checkpoint_due(self) -> bool:
+        """Whether the log is several times as large as what it says: then a checkpoint costs each record little."""
+        return self._log.checkpoint_due
+
+    def checkpoint(self) -> None:
+        """Store the content, and forget the records that made it. Others may be written meanwhile, by another thread.
+
+        Raises :class:`StorageError`.
+        """
+        with self._lock:
+            records, first = iter(self._content.records()), self._log.number + 1
+        self._log.checkpoint(_pieces(records), first=first)
+
+    def close(self) -> None:
+        """Close the files, and let other processes in."""
+        self._log.close()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._log.path}, {self.writes} writes>"
+
+
+def _pieces(records: Iterator[AnyRecord]) -> Iterator[bytes]:
+    while piece := b"\n".join(map(encode_record, islice(records, _PIECE))):
+        yield piece
+
+
+@set_module("orbit_net.transactions")
+class DiskLog(_DiskRecords):
+    """The decisions of one coordinator in ``directory``: each from when it is made until all have carried it out.
+
+    ``writes`` counts the batches, each of which waits for the disk once: decisions divided by this is the batching.
+    What was acknowledged is read again, or :meth:`load` raises :class:`StorageDamaged` and says what to do. ``files``
+    and ``random`` are for simulations.
+
+    If ``directory`` is called ``decisions``, :meth:`load` migrates a ``decisions.db`` of format 1 beside it, and keeps
+    that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files and no log, is
+    refused with :class:`StorageError`.
+    """
+
+    def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
+        self._decisions = MemoryLog(random=random)
+        super().__init__(self._decisions, directory, _DECISIONS, files, random)
+
+    def load(self) -> StoredDecisions:
+        """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
+        self._read()
+        self._decisions.log_id = self._log.log_id
+        stored = self._decisions.load()
+        self._log.append([encode_record(Opened(stored.opened))])  # before a number of this opening is given
+        return stored
+
+    def write(self, records: Sequence[DecisionRecord]) -> None:
+        """Keep or forget decisions, for good when this returns. Raises :class:`StorageError`."""
+        self._write(records)
+
+
+@set_module("orbit_net.transactions")
+class DiskVoteLog(_DiskRecords):
+    """The votes and the states of one node's participants in ``directory``; as :class:`DiskLog` otherwise.
+
+    A commit is one record: the new state, the memory of it, and the end of the vote. The states are in memory as well.
+    If ``directory`` is called ``votes``, a ``votes.db`` of format 1 beside it is migrated.
+    """
+
+    def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
+        self._votes = MemoryVoteLog()
+        super().__init__(self._votes, directory, _VOTES, files, random)
+
+    def load(self) -> Stored:
+        """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
+        self._read()
+        return self._votes.load()
+
+    def write(self, records: Sequence[VoteRecord]) -> None:
+        """Keep what the records say, for good when this returns. Raises :class:`StorageError`."""
+        self._write(records)
+
+
+@set_module("orbit_net.transactions")
+class SqliteLog(DiskLog):
+    """Deprecated: a :class:`DiskLog` that migrates the SQLite file ``path``, if there is one.
+
+    The log is in the directory ``decisions`` for ``decisions.db``, and for any other file in its name plus ``.d``.
+    """
+
+    def __init__(self, path: Path | str) -> None:
+        warn_deprecated("SqliteLog", "DiskLog")
+        super().__init__(_DECISIONS.directory_for(Path(path)))
+        self._database = Path(path)
+
+
+@set_module("orbit_net.transactions")
+class SqliteVoteLog(DiskVoteLog):
+    """Deprecated: a :class:`DiskVoteLog` that migrates the SQLite file ``path``, if there is one.
+
+    The log is in the directory ``votes`` for ``votes.db``, and for any other file in its name plus ``.d``.
+    """
+
+    def __init__(self, path: Path | str) -> None:
+        warn_deprecated("SqliteVoteLog", "DiskVoteLog")
+        super().__init__(_VOTES.directory_for(Path(path)))
+        self._database = Path(path)

@@ -1,0 +1,59 @@
+"""What the responses of a node say of each target."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.transactions.convert import TransactionMessageConverter
+from orbit_net._cluster.transactions.transport import Delivery
+from orbit_net.errors import DecodeError, TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net.proto.orbit.transactions import (
+        BroadcastMessageResponse,
+        Target,
+        TransactionMessageProto,
+        TransactionMessageResponse,
+    )
+
+
+def delivery_of(response: TransactionMessageResponse, target: Target, message: TransactionMessage) -> Delivery:
+    """Return what came of a message to one target. Raises :class:`DecodeError`."""
+    reply = None if response.reply is None else _reply(response.reply, target, message)
+    error = None if response.success else TransactionRefused(response.error_message or "no reason given")
+    return Delivery(error, reply, response.processing_time_ms / 1_000)
+
+
+def _reply(part: TransactionMessageProto, target: Target, message: TransactionMessage) -> TransactionMessage:
+    """Return what the target says. Raises :class:`DecodeError` for what is said for others: no node may do that."""
+    reply = TransactionMessageConverter.from_proto(part)
+    spoken = part.vote if part.vote is not None else part.acknowledge
+    if spoken is not None and (spoken.participant_type, spoken.participant_key) != (
+        target.actor_type,
+        target.actor_key,
+    ):
+        named = f"{spoken.participant_type}/{spoken.participant_key}"
+        raise DecodeError(f"{target.actor_type}/{target.actor_key} was told, and {named} answers")
+    if reply.transaction_id != message.transaction_id:
+        raise DecodeError(f"the answer is of {reply.transaction_id}, and not of {message.transaction_id}")
+    return reply
+
+
+def deliveries_of(
+    response: BroadcastMessageResponse, targets: Sequence[Target], message: TransactionMessage
+) -> list[Delivery] | None:
+    """Return how it went for each target, or None where the response does not say it."""
+    number = len(targets)
+    if response.results:
+        if len(response.results) != number:
+            raise DecodeError(f"BroadcastMessageResponse.results: {len(response.results)} for {number} targets")
+        return [delivery_of(result, target, message) for result, target in zip(response.results, targets, strict=True)]
+    if not response.failed_sends:
+        return [Delivery()] * number
+    # Orbit-RS counts how many failed, and does not say which. Of one there is no doubt.
+    if number == 1:
+        return [Delivery(TransactionRefused("; ".join(response.errors) or "no reason given"))]
+    return None

@@ -1,0 +1,367 @@
+"""``orbit.transactions.TransactionService``: what other nodes call."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import anyio
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net import __version__
+from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.log.rate_limit import LogGates
+from orbit_net._base.public import set_module
+from orbit_net._cluster.model.convert import required
+from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant
+from orbit_net._cluster.transactions.convert import (
+    TransactionIdConverter,
+    TransactionMessageConverter,
+    TransactionStateConverter,
+)
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Commit,
+    Prepare,
+    QueryStatus,
+    Read,
+    StateKind,
+    StatusResponse,
+    TransactionState,
+    TransactionVote,
+    Vote,
+)
+from orbit_net._cluster.transactions.exchange_service import ExchangeService
+from orbit_net._cluster.transactions.gate import TransactionGate, checked, target_of
+from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.transport import (
+    COORDINATOR_TYPE,
+    MOST_TARGETS,
+    coordinator_of,
+    for_each,
+    is_by_hand,
+)
+from orbit_net.errors import InvocationFailed, OrbitError, TransactionRefused
+from orbit_net.proto.orbit.transactions import (
+    BroadcastMessageResponse,
+    HealthCheckResponse,
+    HealthCheckResponseStatus,
+    Target,
+    TransactionMessageResponse,
+    TransactionStatusResponse,
+)
+from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from grpclib.const import Handler
+
+    from orbit_net._cluster.transactions.behaviour import Participants, TransactionParticipant
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.port import CoordinatorPort
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+    from orbit_net._cluster.transactions.transport import TransactionMessageSender
+    from orbit_net.directory import NodeResolver
+    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.proto.orbit.transactions import (
+        BroadcastMessageRequest,
+        HealthCheckRequest,
+        TransactionMessageRequest,
+        TransactionStatusRequest,
+    )
+    from orbit_net.security import ClusterSecurity
+
+
+T = TypeVar("T")
+
+_TIMEOUT: Final = 5.0
+"""Seconds that an answer may take that goes to the coordinator as a message of its own."""
+_AT_A_TIME: Final = 64
+"""Targets of one broadcast that are served at the same time: their number is the peer's choice."""
+
+_EXPOSED: Final = "they may read the states of actors, and change them in transactions"
+"""What is open to those who name a node that nobody can ask."""
+
+_log = logging.getLogger("orbit_net.transactions")
+
+
+@set_module("orbit_net.transactions")
+class TransactionService(TransactionServiceBase):
+    """Gives each message to the participant or the coordinator that it names, and the answer back.
+
+    Participants are found by the text form of their names. The answer goes into the response where the sender takes it
+    there, and else as a message of its own by ``sender``, as nodes of Orbit-RS expect it. A duplicate is answered as
+    the original was; an order that cannot be is refused with the reason. ``clock`` gives seconds.
+
+    Who may say what is decided by its ``gate``, which knows the nodes of the cluster by ``resolver``, and who they are
+    by ``security``: see :class:`TransactionGate`. Without ``resolver`` everybody is one.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        participants: Participants | None = None,
+        *,
+        coordinator: CoordinatorPort | None = None,
+        sender: TransactionMessageSender | None = None,
+        resolver: NodeResolver | None = None,
+        security: ClusterSecurity | None = None,
+        version: str = __version__,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.node_id = node_id
+        self.participants: Participants = ParticipantRegistry() if participants is None else participants
+        self.coordinator = coordinator
+        self.exposed = None if security is not None else _EXPOSED
+        self.gate = TransactionGate(node_id, resolver, security, sender)
+        self._sender = sender
+        self._version = version
+        self._clock = clock
+        self._started = clock()
+
+        self._exchange = ExchangeService(self)
+        self._unreached = LogGates()
+
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return the handler of each route, and that of the stream by which nodes of this kind say the same."""
+        return super().__mapping__() | self._exchange.__mapping__()
+
+    # --- rpcs ------------------------------------------------------------------------------------
+
+    async def send_transaction_message(self, request: TransactionMessageRequest) -> TransactionMessageResponse:
+        """Deliver one message. INVALID_ARGUMENT for one that says nothing, NOT_FOUND where the target is not here."""
+        sender, message = await self.gate.read(request, self.participants, self.coordinator)
+        reference = target_of(Target(actor_type=request.target_actor_type, actor_key=request.target_actor_key))
+        if self._elsewhere(reference, message):
+            raise GRPCError(Status.NOT_FOUND, f"there is no {reference} on {self.node_id}")
+        [own] = for_each(message, [reference])
+        return await self._deliver(reference, own, sender, inline=request.inline_reply)
+
+    async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
+        """Deliver one message to several targets at once, and say how it went for each.
+
+        INVALID_ARGUMENT for one that says nothing, and for more than a thousand targets.
+        """
+        if len(request.targets) > MOST_TARGETS:
+            text = f"there are {len(request.targets)}; one request may have {MOST_TARGETS}"
+            raise GRPCError(Status.INVALID_ARGUMENT, f"BroadcastMessageRequest.targets: {text}")
+        sender, message = await self.gate.read(request, self.participants, self.coordinator)
+        # One that is named again is not told again: it would only say the same.
+        named = {(each.actor_type, each.actor_key): each for each in request.targets}
+        targets = list(map(target_of, named.values()))
+        answers: dict[tuple[str, str], TransactionMessageResponse] = {}
+        left = iter(zip(named, targets, for_each(message, targets), strict=True))
+
+        async def deliver() -> None:
+            for name, target, own in left:  # whichever is next, for whoever is free
+                answers[name] = await self._deliver(target, own, sender, inline=request.inline_reply)
+
+        await together(deliver, [()] * max(1, min(len(targets), _AT_A_TIME)))
+        results = [answers[each.actor_type, each.actor_key] for each in request.targets]
+        failed = [
+            f"{each.actor_type}/{each.actor_key}: {result.error_message}"
+            for each, result in zip(request.targets, results, strict=True)
+            if not result.success
+        ]
+        return BroadcastMessageResponse(
+            successful_sends=len(results) - len(failed), failed_sends=len(failed), errors=failed, results=results
+        )
+
+    async def transaction_health_check(self, request: HealthCheckRequest) -> HealthCheckResponse:
+        """Tell whether this node takes messages, with its version and how long it has been up."""
+        self.gate.authorize()
+        return HealthCheckResponse(
+            status=HealthCheckResponseStatus.SERVING if self._serving else HealthCheckResponseStatus.NOT_SERVING,
+            version=self._version,
+            uptime_ms=int((self._clock() - self._started) * 1_000),
+        )
+
+    @property
+    def _serving(self) -> bool:
+        return self.participants.serving and (self.coordinator is None or self.coordinator.serving)
+
+    async def get_transaction_status(self, request: TransactionStatusRequest) -> TransactionStatusResponse:
+        """Tell what is known of a transaction: by its coordinator here, or else by one of its participants here."""
+        self.gate.authorize()
+        field = "TransactionStatusRequest.transaction_id"
+        identity = checked(lambda: required(field, TransactionIdConverter.from_proto, request.transaction_id))
+        # The coordinator knows how it ends; a participant only what it was told so far.
+        if identity.coordinator == self.node_id and self.coordinator is not None:
+            return await self._coordinated(self.coordinator, identity)
+        for participant in self.participants.knowing(identity):
+            state = await participant.get_transaction_state(identity)
+            if state is not None:
+                return TransactionStatusResponse(
+                    found=True, state=TransactionStateConverter.to_proto(state), created_at=identity.created_at
+                )
+        return TransactionStatusResponse()
+
+    @staticmethod
+    async def _coordinated(coordinator: CoordinatorPort, identity: TransactionId) -> TransactionStatusResponse:
+        try:
+            state = await coordinator.get_transaction_state(identity)
+        except OrbitError as error:
+            raise GRPCError(Status.UNAVAILABLE, "the coordinator cannot tell now") from error
+        report = coordinator.report(identity)
+        if report is None:
+            return TransactionStatusResponse()
+        return TransactionStatusResponse(
+            found=True,
+            state=TransactionStateConverter.to_proto(state),
+            participants=list(map(str, report.participants)),
+            created_at=identity.created_at,
+            updated_at=report.updated_at,
+        )
+
+    # --- delivery --------------------------------------------------------------------------------
+
+    def _elsewhere(self, target: AddressableReference, message: TransactionMessage) -> bool:
+        if isinstance(message, (Vote, Acknowledge)) or self._is_for_coordinator(target, message):
+            return self.coordinator is None
+        return self.participants.find(target) is None
+
+    def _is_for_coordinator(self, target: AddressableReference, message: TransactionMessage) -> bool:
+        """A question of a transaction of this node, for whatever actor, unless that one is here."""
+        if target.addressable_type == COORDINATOR_TYPE:
+            return True
+        ours = isinstance(message, QueryStatus) and message.transaction_id.coordinator == self.node_id
+        return ours and self.participants.find(target) is None
+
+    async def _deliver(
+        self, target: AddressableReference, message: TransactionMessage, sender: NodeId, *, inline: bool
+    ) -> TransactionMessageResponse:
+        """Deliver and answer; never raises for what the target does."""
+        began = self._clock()
+        reply: TransactionMessage | None = None
+        try:
+            reply = await self._dispatch(target, message, sender)
+            if not inline and reply is not None:
+                await self._answer(reply, coordinated=self._is_for_coordinator(target, message))
+            # Nodes of Orbit-RS read whether it went well, and not the reply beside it.
+            error = reply.error or "" if isinstance(reply, Acknowledge) and not reply.success else ""
+        except (TransactionRefused, InvocationFailed) as refusal:  # which alone are meant for others
+            error = str(refusal) or "refused"
+        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the peer is not told how
+            let_through(raised)
+            if self._serving:  # else the log has the reason once, and not for each message
+                _log.error("%s failed on %s", target, type(message).__name__, exc_info=True)
+            error = f"{target} failed"
+        return TransactionMessageResponse(
+            success=not error,
+            error_message=error,
+            processing_time_ms=int((self._clock() - began) * 1_000),
+            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None else None,
+        )
+
+    async def _dispatch(
+        self, target: AddressableReference, message: TransactionMessage, sender: NodeId
+    ) -> TransactionMessage | None:
+        """Give the message to whom it is for, and return what that says to it."""
+        identity = message.transaction_id
+        match message:
+            case Vote() | Acknowledge():
+                await self._coordinator().receive(message, sender)
+                return None
+            case QueryStatus() if self._is_for_coordinator(target, message):
+                if is_by_hand(self._sender, identity):
+                    return StatusResponse(identity, TransactionState(StateKind.PREPARING))
+                return StatusResponse(identity, await self._coordinator().get_transaction_state(identity))
+            case QueryStatus():
+                state = await self._participant(target).get_transaction_state(identity)
+                if state is None:
+                    raise TransactionRefused(f"{target} knows nothing of {identity}")
+                return StatusResponse(identity, _checked_type(state, TransactionState))
+            case Prepare():
+                participant = self._participant(target)
+                vote = await participant.prepare(identity, message.operations, message.timeout)
+                return Vote(identity, target, _checked_type(vote, TransactionVote))
+            case Commit():
+                return await _acknowledged(identity, target, self._participant(target).commit(identity))
+            case Abort(reason=reason):
+                return await _acknowledged(identity, target, self._participant(target).abort(identity, reason))
+            case Read():
+                participant = self._participant(target)
+                if not isinstance(participant, ReadableParticipant):
+                    raise TransactionRefused(f"{target} cannot be read")
+                return ActorState(identity, _checked_type(await participant.read(), str))
+            case ActorState():
+                raise TransactionRefused(f"{target} has not asked for a state")
+            case StatusResponse(state=state):
+                return await self._on_status(target, identity, state)
+
+    async def _on_status(
+        self, target: AddressableReference, identity: TransactionId, state: TransactionState
+    ) -> TransactionMessage | None:
+        """Take a coordinator's answer to a participant's question; one that decides nothing changes nothing."""
+        participant = self._participant(target)
+        if state.kind.commits:
+            return await _acknowledged(identity, target, participant.commit(identity))
+        if state.kind.aborts:
+            return await _acknowledged(identity, target, participant.abort(identity, state.details or "aborted"))
+        return None
+
+    async def _answer(self, reply: TransactionMessage, *, coordinated: bool) -> None:
+        """Send what the peer does not take in the response; ``coordinated`` says that it comes of our coordinator."""
+        if self._sender is None:
+            raise TransactionRefused(f"{self.node_id} has no sender to answer with")
+        node = reply.transaction_id.coordinator
+        if not isinstance(reply, StatusResponse) or not coordinated:
+            # Votes and acknowledgements are the coordinator's, and so are answers to its own questions.
+            await self._tell(self._sender, node, reply)
+            return
+        # Who asked is not said; those who take part are known, and to tell them all is harmless.
+        report = None if self.coordinator is None else self.coordinator.report(reply.transaction_id)
+        if report is None:
+            raise TransactionRefused(f"{reply.transaction_id} is {reply.state}, and nobody here knows whom to tell")
+        await self._sender.broadcast_message(report.participants.values(), reply)
+
+    async def _tell(self, sender: TransactionMessageSender, node: NodeId, reply: TransactionMessage) -> None:
+        """Send to the coordinator. What was asked is done, so whether that arrives is not part of the response."""
+        try:
+            with anyio.fail_after(_TIMEOUT):
+                await sender.send_message(coordinator_of(node), reply, node=node)
+        except (OrbitError, TimeoutError) as error:
+            # Who is not answered asks again, or is asked again.
+            level = self._unreached.level(node, anyio.current_time())
+            _log.log(level, "%s did not reach %s: %r", type(reply).__name__, node, error)
+        except BaseException as error:  # noqa: BLE001 - a sender may be a user's
+            let_through(error)
+            _log.error("%r failed", sender, exc_info=True)
+
+    def _participant(self, target: AddressableReference) -> TransactionParticipant:
+        participant = self.participants.find(target)
+        if participant is None:
+            raise TransactionRefused(f"there is no {target} on {self.node_id}")
+        return participant
+
+    def _coordinator(self) -> CoordinatorPort:
+        if self.coordinator is None:
+            raise TransactionRefused(f"{self.node_id} coordinates no transactions")
+        return self.coordinator
+
+    def __repr__(self) -> str:
+        return f"<TransactionService of {self.node_id}, {self.participants!r}>"
+
+
+async def _acknowledged(identity: TransactionId, target: AddressableReference, order: Awaitable[None]) -> Acknowledge:
+    """Carry out a decision; only a refusal for good is an acknowledgement that says so."""
+    try:
+        await order
+    # Anything else goes on, and is no acknowledgement: whether the order was carried out is not known, so the
+    # coordinator says it again.
+    except TransactionRefused as error:
+        return Acknowledge(identity, as_text(target), success=False, error=str(error))
+    return Acknowledge(identity, as_text(target))
+
+
+def _checked_type(given: Any, kind: type[T]) -> T:
+    """Return what a participant has returned. Raises :class:`TypeError`."""
+    if not isinstance(given, kind):
+        raise TypeError(f"a participant returns {kind.__name__} here, not {type(given).__name__}")
+    return given

@@ -1,0 +1,140 @@
+"""The directory of one log: how its files are called, and who may write them."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+    from orbit_net._cluster.wal.files import FileLock, Files, OpenFile
+
+
+_SEGMENT: Final = "log-"
+_CHECKPOINT: Final = "checkpoint-"
+_SMALL: Final = ("manifest", "mark")
+_ASIDE: Final = "damaged-"
+NUMBERED: Final = re.compile(rf"({_SEGMENT}|{_CHECKPOINT})\d{{12}}")
+"""The names of segments and checkpoints. A file with another name is never removed or renamed."""
+SET_ASIDE: Final = re.compile(rf"{_ASIDE}(\d+)-.+")
+
+
+def segment_name(number: int) -> str:
+    """Return the name of a segment."""
+    return f"{_SEGMENT}{number:012}"
+
+
+def checkpoint_name(number: int) -> str:
+    """Return the name of a checkpoint."""
+    return f"{_CHECKPOINT}{number:012}"
+
+
+class LogDirectory:
+    """The files in ``path``. Methods raise :class:`OSError` as :class:`Files` does."""
+
+    def __init__(self, path: Path, files: Files) -> None:
+        self.path = path
+        self._files = files
+        self._lock: FileLock | None = None
+
+    def acquire(self) -> None:
+        """Make the directory and keep others out. Raises :class:`StorageError` while another process has it."""
+        _make(self.path, self._files)
+        self._files.check_privacy(self.path)
+        try:
+            self._lock = self._files.lock(self.path / "lock")
+        except BlockingIOError as error:
+            raise StorageError("it is in use by another process") from error
+
+    def check_lock(self) -> None:
+        """Raise :class:`StorageError` when others are not kept out any more.
+
+        Two processes on one directory are one node that votes twice, or decides twice.
+        """
+        if self._lock is None or not self._lock.held():
+            raise StorageError("its lock was removed while this process held it, so another one may have it as well")
+
+    def has(self, name: str) -> bool:
+        """Whether there is a file of this name."""
+        return name in self._files.names(self.path)
+
+    def numbered(self) -> list[str]:
+        """Return the names of the segments and the checkpoints that there are, sorted."""
+        return sorted(filter(NUMBERED.fullmatch, self._files.names(self.path)))
+
+    def open(self, name: str, *, create: bool = False) -> OpenFile:
+        """Open a file, or make an empty one."""
+        return self._files.open(self.path / name, create=create)
+
+    def size(self, name: str) -> int:
+        """Return how many bytes a file has."""
+        file = self.open(name)
+        try:
+            return file.size()
+        finally:
+            file.close()
+
+    def read(self, name: str, size: int | None = None) -> bytes:
+        """Return the content of a file, or its first ``size`` bytes."""
+        file = self.open(name)
+        try:
+            return file.read(0, file.size() if size is None else size)
+        finally:
+            file.close()
+
+    def replace(self, name: str, content: bytes) -> None:
+        """Give a file another content; a crash leaves the old one or the new, whole."""
+        file = self.open(f"{name}.new", create=True)
+        try:
+            file.write(0, content)
+            file.sync()  # else the new name may be durable before what it names
+        finally:
+            file.close()
+        self._files.rename(self.path / f"{name}.new", self.path / name)
+        self.sync()
+
+    def set_aside(self) -> str:
+        """Rename the files of the log, except the lock; return how the names begin now."""
+        names = self._files.names(self.path)
+        numbers = [int(found[1]) for found in map(SET_ASIDE.fullmatch, names) if found]
+        prefix = f"{_ASIDE}{max(numbers, default=0) + 1}-"
+        for name in sorted(names):
+            if name in _SMALL or NUMBERED.fullmatch(name):
+                self._files.rename(self.path / name, self.path / f"{prefix}{name}")
+        self.sync()
+        return prefix
+
+    def remove(self, names: Iterable[str]) -> None:
+        """Remove files. A crash may bring them back."""
+        for name in names:
+            self._files.remove(self.path / name)
+
+    def sync(self, *, parent: bool = False) -> None:
+        """Return when the disk has the names, with ``parent`` that of the directory as well."""
+        self._files.sync_directory(self.path)
+        if parent:
+            with suppress(PermissionError):  # whoever may not read it has not made the directory there
+                self._files.sync_directory(self.path.parent)
+
+    def release(self) -> None:
+        """Let others in."""
+        if self._lock is not None:
+            self._lock.release()
+            self._lock = None
+
+
+def _make(path: Path, files: Files) -> None:
+    """Make a directory, and those above that are missing, so that they are there after a crash."""
+    try:
+        files.make_directory(path)
+    except FileExistsError:
+        return
+    except FileNotFoundError:
+        _make(path.parent, files)
+        files.make_directory(path)
+    files.sync_directory(path.parent)

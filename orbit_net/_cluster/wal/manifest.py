@@ -1,0 +1,80 @@
+"""What belongs to a log: a small file that is replaced whole."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.wal.directory import checkpoint_name, segment_name
+from orbit_net.errors import StorageDamaged, StorageError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+_FORMAT: Final = 1
+"""The manifest's version; 1 in format 2, the first that has a manifest. Later versions must keep the checksum and the
+field ``format`` as they are, so that this one can tell them from damage."""
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentInfo:
+    """A segment: the number of its file, that of its first batch, and the running checksum before it."""
+
+    file: int
+    first: int
+    checksum: int
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointInfo:
+    """A whole checkpoint: the number of its file, its bytes, and the running checksum at its end."""
+
+    file: int
+    size: int
+    checksum: int
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """The files of the log ``log_id``. ``generation`` counts the manifests; batches before ``first`` are forgotten."""
+
+    log_id: int
+    segments: tuple[SegmentInfo, ...]
+    generation: int = 1
+    first: int = 1
+    checkpoint: CheckpointInfo | None = None
+
+    @property
+    def files(self) -> set[str]:
+        """The names of the segments and the checkpoint."""
+        names = {segment_name(info.file) for info in self.segments}
+        return names if self.checkpoint is None else names | {checkpoint_name(self.checkpoint.file)}
+
+    def encode(self) -> bytes:
+        """Return a line of text: a checksum, and JSON."""
+        text = json.dumps({"format": _FORMAT, **asdict(self)}).encode()
+        return b"%08x %s\n" % (zlib.crc32(text), text)
+
+    @classmethod
+    def decode(cls, data: bytes, path: Path) -> Self:
+        """Read what :meth:`encode` wrote; raises :class:`StorageError`."""
+        text = data[9:-1]
+        if data != b"%08x %s\n" % (zlib.crc32(text), text):
+            raise StorageDamaged(f"{path} is damaged: its checksum does not fit")
+        try:
+            fields: dict[str, Any] = read_json(text)
+            version = fields.pop("format")
+            if version != _FORMAT:
+                raise StorageError(
+                    f"{path} has a newer format: manifest version {version}, and {_FORMAT} is supported. "
+                    "Use the version of orbit_net that wrote it"
+                )
+            checkpoint = fields.pop("checkpoint")
+            segments = tuple(SegmentInfo(**info) for info in fields.pop("segments"))
+            return cls(segments=segments, checkpoint=checkpoint and CheckpointInfo(**checkpoint), **fields)
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise StorageError(f"{path} is not recognised: another version of orbit_net wrote it") from error

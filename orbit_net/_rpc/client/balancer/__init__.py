@@ -1,0 +1,47 @@
+"""Choosing a backend for each call: pure decisions, and what they decide over."""
+
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import late_names
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.client.balancer.config import (
+        Balancing,
+        FailurePercentage,
+        LeastRequest,
+        OutlierDetection,
+        PickFirst,
+        RingHash,
+        RoundRobin,
+        SuccessRate,
+        WeightedRoundRobin,
+    )
+else:
+    __getattr__, __dir__ = late_names(
+        __name__,
+        {
+            "orbit_net._rpc.client.balancer.config": [
+                "Balancing",
+                "FailurePercentage",
+                "LeastRequest",
+                "OutlierDetection",
+                "PickFirst",
+                "RingHash",
+                "RoundRobin",
+                "SuccessRate",
+                "WeightedRoundRobin",
+            ],
+        },
+    )
+
+__all__ = [
+    "Balancing",
+    "FailurePercentage",
+    "LeastRequest",
+    "OutlierDetection",
+    "PickFirst",
+    "RingHash",
+    "RoundRobin",
+    "SuccessRate",
+    "WeightedRoundRobin",
+]

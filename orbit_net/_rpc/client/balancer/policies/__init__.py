@@ -1,0 +1,6 @@
+"""The policies of load balancing, each beside its mathematics."""
+
+from orbit_net._rpc.client.balancer.policies.policy import Picker, Policy
+from orbit_net._rpc.client.balancer.policies.registry import policy_for
+
+__all__ = ["Picker", "Policy", "policy_for"]

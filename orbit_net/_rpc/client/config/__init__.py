@@ -1,0 +1,21 @@
+"""What is configured for each method, in gRPC's JSON or in Python."""
+
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import late_names
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.client.config.method_config import MethodConfig
+    from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy, RetryThrottling
+    from orbit_net._rpc.client.config.service_config import ServiceConfig
+else:
+    __getattr__, __dir__ = late_names(
+        __name__,
+        {
+            "orbit_net._rpc.client.config.method_config": ["MethodConfig"],
+            "orbit_net._rpc.client.config.retry_policy": ["HedgingPolicy", "RetryPolicy", "RetryThrottling"],
+            "orbit_net._rpc.client.config.service_config": ["ServiceConfig"],
+        },
+    )
+
+__all__ = ["HedgingPolicy", "MethodConfig", "RetryPolicy", "RetryThrottling", "ServiceConfig"]

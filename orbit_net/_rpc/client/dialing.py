@@ -1,0 +1,178 @@
+"""From an address to a connection whose server has said what it can; several addresses are raced."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import anyio
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.log.rate_limit import LogGate
+from orbit_net._base.observe.topics import observed
+from orbit_net._base.validation import shown
+from orbit_net._rpc.transport.connection import Connection
+from orbit_net._rpc.transport.happy_eyeballs import race
+from orbit_net.errors import ConnectError, NetworkError, OrbitError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from typing import Any
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._base.aio.tasks import Tasks
+    from orbit_net._rpc.client.settings import ChannelSettings
+
+
+_log: Final = logging.getLogger("orbit_net.client")
+
+Connector: TypeAlias = "Callable[[], Awaitable[ByteStream]]"
+"""Opens the byte stream of a connection."""
+
+Route: TypeAlias = "tuple[str, Connector]"
+"""One address: its name, and how to connect to it."""
+
+
+class Farewell(ConnectError):
+    """The connection ended in good order before it was used: by the server, or by its own idle timeout."""
+
+
+class Dialer:
+    """Makes connections to one endpoint, which texts call ``name``."""
+
+    __slots__ = ("_away", "_delay", "_name", "_settings")
+
+    def __init__(self, name: str, settings: ChannelSettings, attempt_delay: float) -> None:
+        self._name = name
+        self._settings = settings
+        self._delay = attempt_delay
+        self._away: LogGate | None = None  # most never need it, and a channel may have ten thousand of these
+
+    def note_failure(self, error: OrbitError, delay: float) -> None:
+        """Tell the log that an attempt has failed, and when the next one is due."""
+        if self._away is None:
+            self._away = LogGate.for_connections()
+        level, extra = self._away.level(anyio.current_time()), {"peer": self._name, "delay": delay}
+        _log.log(level, "%s; next attempt in %.1f s", error, delay, extra=extra)
+        audience = observed.connections
+        if audience is not None:
+            from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - few observe
+
+            audience.tell(ConnectionRefused("client", self._name, None, str(error)))
+
+    async def dial(
+        self,
+        routes: Sequence[Route],
+        slower: int,
+        tasks: Tasks,
+        run: Callable[[Connection], Coroutine[Any, Any, None]],
+    ) -> tuple[str, Connection]:
+        """Return the first connection whose SETTINGS have arrived, and the route that it took.
+
+        Connections run in ``tasks`` by ``run``, and ping ``slower`` times as seldom. Raises :class:`NetworkError` when
+        all routes have failed, each within ``connect_timeout`` seconds. Cancellation, and a race that is over, close
+        what was opened.
+        """
+        extra = {"peer": self._name}
+        _log.debug("connecting to %s", self._name, extra=extra)
+        # Nothing to choose from: no task group, and no second task for the only attempt.
+        if len(routes) == 1:
+            [(route, connector)] = routes
+            connection = await self._open(connector, slower, tasks, run)
+        else:
+            route, connection = await self._dial_several(routes, slower, tasks, run)
+        self._away = None
+        _log.info("connected to %s", self._name, extra=extra)
+        audience = observed.connections
+        if audience is not None:
+            from orbit_net._rpc.transport.connection_report import ConnectionReport  # noqa: PLC0415 - few observe
+
+            tasks.start_soon(ConnectionReport(audience, "client", self._name, connection).follow)
+        return route, connection
+
+    async def _dial_several(
+        self,
+        routes: Sequence[Route],
+        slower: int,
+        tasks: Tasks,
+        run: Callable[[Connection], Coroutine[Any, Any, None]],
+    ) -> tuple[str, Connection]:
+        async def attempt(route: str, connector: Connector) -> tuple[str, Connection]:
+            return route, await self._open(connector, slower, tasks, run)
+
+        won, errors = await race(
+            [partial(attempt, *route) for route in routes],
+            self._delay,
+            NetworkError,
+            lambda late: late[1].close("another address was faster"),
+        )
+        if won:
+            return won[0]
+        if not errors:
+            raise ConnectError(f"no connection to {self._name}: it has no address")
+        # A server that is going away says more than another address that does not answer.
+        raise next((error for error in errors if isinstance(error, Farewell)), errors[-1])
+
+    async def _open(
+        self,
+        connector: Connector,
+        slower: int,
+        tasks: Tasks,
+        run: Callable[[Connection], Coroutine[Any, Any, None]],
+    ) -> Connection:
+        """Make one connection that calls may use; raises :class:`NetworkError`."""
+        limit = self._settings.connect_timeout
+        try:
+            with anyio.fail_after(limit):
+                return await self._establish(connector, slower, tasks, run)
+        except NetworkError:
+            raise
+        except TimeoutError:
+            raise ConnectError(f"no HTTP/2 connection to {self._name} within {limit:g} s") from None
+        except OrbitError as error:
+            raise ConnectError(f"cannot connect to {self._name}: {error}") from error
+        except BaseException as error:
+            let_through(error)  # a user's connector may raise anything
+            raise ConnectError(f"cannot connect to {self._name}: {shown(error)}") from error
+
+    async def _establish(
+        self,
+        connector: Connector,
+        slower: int,
+        tasks: Tasks,
+        run: Callable[[Connection], Coroutine[Any, Any, None]],
+    ) -> Connection:
+        """Connect, wait for the server's SETTINGS, and authenticate."""
+        changed, settings = Signal(), self._settings
+        connection = Connection(
+            await connector(),
+            client=True,
+            settings=settings.wire(),
+            upkeep=settings.upkeep(slower=slower),
+            on_change=changed.set,
+        )
+        tasks.start_soon(run, connection)
+        try:
+            # That somebody has accepted says little: a load balancer does before it knows of a server, and a full
+            # listener's kernel does for it. SETTINGS come from the server itself (RFC 9113 §3.4).
+            while not connection.ready:
+                if not connection.usable:
+                    raise self._refusal(connection)
+                await changed.wait()
+            if settings.authenticate is not None:
+                await settings.authenticate(connection)
+        except BaseException:
+            # It runs in a task of the channel's, which does not end with this attempt.
+            connection.close("the attempt was given up")
+            raise
+        return connection
+
+    def _refusal(self, connection: Connection) -> ConnectError:
+        if connection.error is None:
+            going = connection.wire.goaway_received is not None
+            reason = "the server is going away" if going else "the connection was closed"
+            return Farewell(f"no gRPC connection to {self._name}: {reason}")
+        return ConnectError(f"no gRPC connection to {self._name}: {connection.error}")

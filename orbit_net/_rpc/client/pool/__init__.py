@@ -1,0 +1,7 @@
+"""Connections to many endpoints: how many, how old, how well they do, and when one is left alone."""
+
+from orbit_net._rpc.client.pool.breaker import BreakerPolicy, BreakerState
+from orbit_net._rpc.client.pool.config import TransportConfig
+from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats, PoolStats
+
+__all__ = ["BreakerPolicy", "BreakerState", "ConnectionStats", "EndpointStats", "PoolStats", "TransportConfig"]

@@ -1,0 +1,249 @@
+"""A pool of connections to many endpoints, each with as many connections as its calls need."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.deprecation import DeprecatedMember
+from orbit_net._base.public import set_module
+from orbit_net._base.read_only import ReadOnlyDict
+from orbit_net._base.validation import capable, duration, instance
+from orbit_net._rpc.client.balancer.config import check_balancing
+from orbit_net._rpc.client.call_counters import CallTally
+from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net._rpc.client.pool.breaker import BreakerPolicy
+from orbit_net._rpc.client.pool.config import TransportConfig
+from orbit_net._rpc.client.pool.context import PoolContext
+from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint
+from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
+from orbit_net._rpc.client.pool.stats import PoolStats
+from orbit_net._rpc.client.resolver import resolver_for
+from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+    from datetime import timedelta
+    from random import Random
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._rpc.client.balancer.config import Balancing
+    from orbit_net._rpc.client.channel import Channel
+    from orbit_net._rpc.client.outgoing_call import OutgoingCall
+    from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.interceptor import Interceptor
+    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.tls import TlsConfig
+
+
+CLEANUP_INTERVAL: Final = 300.0
+"""Seconds between two cleanups in the background."""
+MAX_IDLE: Final = 600.0
+"""Seconds without calls after which the cleanup in the background closes a connection."""
+
+_CLOSE_GRACE: Final = 2.0
+
+_log = logging.getLogger("orbit_net.client.pool.connection_pool")
+
+
+def _argument(name: str) -> DeprecatedMember:
+    """Return the deprecated attribute for a constructor argument. Assignment affects later endpoints and channels."""
+
+    def read(pool: ConnectionPool) -> Any:
+        return pool._options[name] if name in pool._options else getattr(pool._context, name)  # noqa: SLF001
+
+    def write(pool: ConnectionPool, value: Any) -> None:
+        if name in pool._options:  # noqa: SLF001
+            pool._channels = ChannelFactory(**pool._options | {name: value})  # noqa: SLF001
+            pool._options[name] = value  # noqa: SLF001
+        else:
+            pool._context = replace(pool._context, **{name: value})  # noqa: SLF001
+
+    return DeprecatedMember(read, write, use=f"the argument {name}= of ConnectionPool()")
+
+
+@set_module("orbit_net.client")
+class ConnectionPool(Openable):
+    """Connections to endpoints, made when calls need them and kept while they do.
+
+    ``breaker`` is the policy of the circuit breaker of each endpoint, None for none. ``balancing`` chooses among the
+    addresses of an endpoint that has several, for each call (:class:`~orbit_net.client.WeightedRoundRobin`, or
+    :class:`~orbit_net.client.LeastRequest` for the least connected); by default all go to the first that answers.
+    ``codec``, ``tls``, ``interceptors`` (see :mod:`orbit_net.interceptor`), ``proxy`` and ``authenticate`` (see
+    :class:`~orbit_net.client.ChannelSettings`) are for all channels; ``connector`` replaces the socket by a byte stream
+    for an endpoint; ``random`` varies delays, ``clock`` gives the time in seconds. Using it needs ``async with``;
+    leaving the block closes all connections.
+
+    Example::
+
+        async with ConnectionPool(TransportConfig(max_connections_per_endpoint=4)) as pool:
+            connection = await pool.get_connection("http://node1:50051")
+            reply = await GreeterStub(connection).say(Hello(name="Ada"))
+    """
+
+    # Deprecated names.
+    breaker = _argument("breaker")
+    clock = _argument("clock")
+    codec = _argument("codec")
+    connector = _argument("connector")
+    proxy = _argument("proxy")
+    random = _argument("random")
+    tls = _argument("tls")
+
+    def __init__(
+        self,
+        config: TransportConfig | None = None,
+        *,
+        breaker: BreakerPolicy | None = BreakerPolicy(),  # noqa: B008 - frozen
+        balancing: Balancing | None = None,
+        codec: AnyCodec | None = None,
+        tls: TlsConfig | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        proxy: str | None = ENVIRONMENT,
+        connector: Callable[[str], Awaitable[ByteStream]] | None = None,
+        authenticate: Callable[[Connection], Awaitable[None]] | None = None,
+        random: Random | None = None,
+        clock: Callable[[], float] = anyio.current_time,
+    ) -> None:
+        instance("config", config, TransportConfig)
+        instance("breaker", breaker, BreakerPolicy)
+        capable("codec", codec, ("encode", "decode"))
+        check_balancing("balancing", balancing)
+        self.config = config or TransportConfig()
+        self.balancing = balancing
+        self.closed = False
+        self._options: dict[str, Any] = {
+            "tls": tls,
+            "interceptors": interceptors,
+            "connector": connector,
+            "codec": codec,
+            "settings": replace(self.config.channel_settings(), authenticate=authenticate),
+            "service_config": self.config.service_config(),
+            "proxy": proxy,
+            "random": random,
+            "balancing": balancing,
+        }
+        self._channels = ChannelFactory(**self._options)
+        self._owner = TaskOwner("a pool")
+        self._endpoints: dict[str, Endpoint] = {}
+        self._connections: dict[str, PooledConnection] = {}
+        self._context = PoolContext(
+            config=self.config,
+            breaker=breaker,
+            tally=CallTally(),
+            clock=clock,
+            tasks=self._owner,
+            make_channel=lambda target: self._channels.make(target),
+            is_closed=lambda: self.closed,
+        )
+
+    async def open(self) -> Self:
+        """Begin; connections are made when they are asked for."""
+        await self._owner.open()
+        self._owner.start_soon(self._channels.watch)
+        self._owner.start_soon(self._clean_up_now_and_then)
+        return self
+
+    async def aclose(self) -> None:
+        """Close all connections; open calls fail with UNAVAILABLE."""
+        self.closed = True
+        await self._owner.close(self._finish)
+
+    async def _finish(self) -> None:
+        with anyio.move_on_after(_CLOSE_GRACE):
+            for endpoint in self._endpoints.values():
+                await endpoint.close()
+
+    @property
+    def running(self) -> bool:
+        """Whether it is open now, so that it can be used."""
+        return self._owner.running
+
+    async def get_connection(self, endpoint: str) -> PooledConnection:
+        """Return the connection to ``endpoint`` (a target of :class:`~orbit_net.client.Channel`), the same every time.
+
+        Stubs take it like a channel; each call goes to the connection that has room for it, and the first one connects.
+        Raises :class:`ConfigurationError` for a bad endpoint, and :class:`ConnectError` while its circuit is open.
+        """
+        await anyio.lowlevel.checkpoint()
+        connection = self._connections.get(endpoint)
+        if connection is None:
+            resolver_for(endpoint)  # for what it raises: a bad endpoint is told here, and not by the first call
+        found = self.endpoint(endpoint)
+        if found.breaker is not None and found.breaker.refuses(self._context.clock()):
+            raise ConnectError(f"the circuit to {endpoint} is open after repeated failures")
+        found.ready()
+        if connection is None:
+            connection = self._connections[endpoint] = PooledConnection(self, endpoint)
+        return connection
+
+    def endpoint(self, name: str) -> Endpoint:
+        """Return what is known of an endpoint; for the pool's own connections."""
+        if self.closed:
+            raise NetworkError("the pool is closed")
+        if not self._owner.opened:
+            raise ConfigurationError("the pool is not open: use it inside 'async with ConnectionPool(...) as pool'")
+        endpoint = self._endpoints.get(name)
+        if endpoint is None:
+            endpoint = self._endpoints[name] = Endpoint(name, self._context)
+        return endpoint
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        """The channels of all endpoints, one for each connection."""
+        return tuple(member.channel for endpoint in self._endpoints.values() for member in endpoint.members)
+
+    async def cleanup_idle_connections(self, max_idle: float | timedelta = MAX_IDLE) -> int:
+        """Close the connections without calls for ``max_idle`` seconds, or over their age; return how many.
+
+        0 closes all that have no calls now. Does not wait for the ends of the connections.
+        """
+        await anyio.lowlevel.checkpoint()
+        seconds = duration("max_idle", max_idle, zero=True, endless=True)
+        closed = 0
+        for name, endpoint in list(self._endpoints.items()):
+            closed += endpoint.clean_up(seconds)
+            # In a cluster whose nodes come and go there is a new name for each; whoever still holds the connection
+            # finds the endpoint anew by its name.
+            if endpoint.forgettable(MAX_AGE):
+                del self._endpoints[name]
+                self._connections.pop(name, None)
+        return closed
+
+    async def _clean_up_now_and_then(self) -> None:
+        while True:
+            await anyio.sleep(CLEANUP_INTERVAL)
+            try:
+                closed = await self.cleanup_idle_connections()
+            except Exception:  # noqa: BLE001 - a clock of the user's may raise anything
+                _log.error("the cleanup of %r failed", self, exc_info=True)
+            else:
+                _log.debug("closed %d idle connections of %r", closed, self, extra={"closed": closed})
+
+    async def get_stats(self) -> PoolStats:
+        """Return the counts of this moment."""
+        await anyio.lowlevel.checkpoint()
+        tally = self._context.tally
+        endpoints = {name: endpoint.stats() for name, endpoint in self._endpoints.items()}
+        return PoolStats(
+            total_connections=sum(len(endpoint.connections) for endpoint in endpoints.values()),
+            total_requests=tally.started,
+            total_errors=tally.errors,
+            average_latency_ms=tally.latency * 1_000,
+            endpoints=ReadOnlyDict(endpoints),
+        )
+
+    def __repr__(self) -> str:
+        members: list[Any] = [member for endpoint in self._endpoints.values() for member in endpoint.members]
+        active, busy = sum(member.active for member in members), sum(member.active > 0 for member in members)
+        return (
+            f"<ConnectionPool [Requests: {active} active | Connections: {busy} busy, {len(members) - busy} idle"
+            f" | Endpoints: {len(self._endpoints)}]>"
+        )

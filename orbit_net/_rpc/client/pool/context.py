@@ -1,0 +1,33 @@
+"""What the endpoints of one pool share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._base.aio.tasks import Tasks
+    from orbit_net._rpc.client.call_counters import CallTally
+    from orbit_net._rpc.client.channel import Channel
+    from orbit_net._rpc.client.pool.breaker import BreakerPolicy
+    from orbit_net._rpc.client.pool.config import TransportConfig
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolContext:
+    """What an endpoint needs of its pool.
+
+    ``breaker`` is the policy of the circuit breakers, None for none. ``tally`` is that of the whole pool,
+    ``clock`` gives the time in seconds, ``tasks`` run the channels that ``make_channel`` makes for a target,
+    until ``is_closed``.
+    """
+
+    config: TransportConfig
+    breaker: BreakerPolicy | None
+    tally: CallTally
+    clock: Callable[[], float]
+    tasks: Tasks
+    make_channel: Callable[[str], Channel]
+    is_closed: Callable[[], bool]

@@ -1,0 +1,134 @@
+"""What a pool gives to stubs: each call goes to the connection of the endpoint that has room for it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.client.betterproto_compat import CallMaker
+from orbit_net._rpc.client.pool.traffic import ByteCount
+from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from grpclib.const import Cardinality
+    from grpclib.metadata import Deadline
+
+    from orbit_net._base.validation import Timeout
+    from orbit_net._rpc.client.call import ClientStream
+    from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
+    from orbit_net._rpc.http2.metadata import MetadataLike
+
+
+Request = TypeVar("Request")
+Reply = TypeVar("Reply")
+
+_UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
+"""What opens a circuit. Any other status is an answer, and the endpoint is well."""
+
+
+class _PooledCall:
+    """One call of a pool, watched from its beginning to its end.
+
+    ``tally`` is that of its channel, in which it counts itself; ``meter`` counts its bytes.
+    """
+
+    __slots__ = ("_began", "_endpoint", "_member", "_streaming", "_ticket", "meter", "tally")
+
+    def __init__(self, endpoint: Endpoint, member: Member, *, streaming: bool) -> None:
+        self._endpoint = endpoint
+        self._member = member
+        self._streaming = streaming
+        self.tally = member.tally
+        self.meter = ByteCount()
+        self._began: float | None = None
+        self._ticket: int | None = None
+
+    def begun(self) -> Failure | None:
+        """Count the call, or refuse it because the circuit is open."""
+        endpoint = self._endpoint
+        now = endpoint.context.clock()
+        if endpoint.breaker is not None:
+            self._ticket = endpoint.begin(now)
+            if self._ticket is None:
+                return Failure(Status.UNAVAILABLE, f"the circuit to {endpoint.name} is open after repeated failures")
+        self._began = now
+        # From here on, and not from :meth:`request`: a call that is made and never entered takes up no room.
+        self._member.active += 1
+        for tally in (self.tally, endpoint.tally, endpoint.context.tally):
+            tally.begun(now)
+        return None
+
+    def ended(self, status: Status | None) -> None:
+        """Count how the call ended; None or CANCELLED when its caller left early, which is nobody's error."""
+        if self._began is None:
+            return
+        endpoint, member = self._endpoint, self._member
+        now = endpoint.context.clock()
+        member.active -= 1
+        # A user who closes a page is no failure of the server's, and its seconds are no latency either.
+        left = status is None or status is Status.CANCELLED
+        seconds = None if left or self._streaming else now - self._began
+        for tally in (self.tally, endpoint.tally, endpoint.context.tally):
+            tally.ended(status, now, seconds)
+        endpoint.traffic.count(self.meter, now, failed=not left and status is not Status.OK)
+        if endpoint.breaker is not None and self._ticket is not None:
+            if left:
+                endpoint.breaker.abandoned(self._ticket)
+            elif status in _UNANSWERED:
+                endpoint.failed(self._ticket, now)
+            else:
+                endpoint.breaker.succeeded(self._ticket)
+
+
+class EndpointSource(Protocol):
+    """Where a connection finds its endpoint, anew for each call: an idle one may have been forgotten since the last."""
+
+    def endpoint(self, name: str) -> Endpoint:
+        """Return the endpoint; raises :class:`NetworkError` when the pool is closed."""
+
+
+@set_module("orbit_net.client")
+class PooledConnection(CallMaker):
+    """What a pool gives for an endpoint: made for stubs, which use it as they use a channel."""
+
+    def __init__(self, pool: EndpointSource, endpoint: str) -> None:
+        self._pool = pool
+        self.target = endpoint
+
+    def request(
+        self,
+        name: str,
+        cardinality: Cardinality,
+        request_type: type[Request],
+        reply_type: type[Reply],
+        *,
+        timeout: Timeout = None,
+        deadline: Deadline | None = None,
+        metadata: MetadataLike | None = None,
+        **options: Any,
+    ) -> ClientStream[Request, Reply]:
+        """Return a call, as :meth:`Channel.request <orbit_net.client.Channel.request>` does, on a connection with room.
+
+        Each attempt of a call with one reply ends by the pool's ``request_timeout`` at the latest. While the circuit of
+        the endpoint is open a call fails with UNAVAILABLE as soon as it begins. Raises :class:`NetworkError` when the
+        pool is closed.
+        """
+        endpoint = self._pool.endpoint(self.target)
+        member = endpoint.take()
+        _, streaming = cardinality.value
+        return member.channel.request(
+            name,
+            cardinality,
+            request_type,
+            reply_type,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+            watcher=_PooledCall(endpoint, member, streaming=streaming),
+            **options,
+        )
+
+    def __repr__(self) -> str:
+        return f"<PooledConnection {without_credentials(self.target)} of {self._pool!r}>"

@@ -1,0 +1,1 @@
+"""Protobuf binary and JSON codecs, compiled to Python functions for each message class."""

@@ -1,0 +1,120 @@
+"""The compiled functions of each message class: made when they are first needed, kept by the class itself."""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._rpc.codec import runtime
+from orbit_net._rpc.codec.decoder import write_decoder
+from orbit_net._rpc.codec.encoder import write_encoder
+from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.source import Source
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable
+
+    from betterproto2 import Message
+
+    from orbit_net._rpc.codec.fields import Field
+
+    Encode = Callable[[Any], bytes]
+    Decode = Callable[..., Any]
+
+
+_RUNTIME = {name: getattr(runtime, name) for name in runtime.__all__} | {
+    "new": object.__new__,
+    "pack": struct.pack,
+    "unpack_from": struct.unpack_from,
+}
+
+
+def encoder_of(cls: type[Message]) -> Encode:
+    """Return ``encode(message) -> bytes`` of ``cls``, compiling it if it is the first time."""
+    return variant_of(cls, _make_encoder, None)
+
+
+def decoder_of(cls: type[Message]) -> Decode:
+    """Return the decoder of ``cls``, compiling it if it is the first time; see :func:`write_decoder`."""
+    return variant_of(cls, _make_decoder, (False, False))
+
+
+def counting_decoder_of(cls: type[Message]) -> Decode:
+    """Return a decoder of ``cls`` that takes each field from its budget."""
+    return variant_of(cls, _make_decoder, (True, False))
+
+
+def variant_of(cls: Any, make: Callable[[Any, Any], Callable[..., Any]], options: Hashable) -> Callable[..., Any]:
+    """Return ``make(cls, options)``, which is called once for this class; a subclass gets a function of its own.
+
+    The class itself keeps it: the function refers to the class, so a table, also one with weak keys, would keep both.
+    """
+    kept: dict[Any, Callable[..., Any]] | None = cls.__dict__.get("_orbit_net_functions")
+    if kept is None:
+        kept = cls._orbit_net_functions = {}
+    function = kept.get((make, options))
+    if function is None:
+        # Threads may compile at the same time; all use the function that was stored first.
+        function = kept.setdefault((make, options), make(cls, options))
+    return function
+
+
+def _make_encoder(cls: type[Message], _: None) -> Encode:
+    fields = fields_of(cls)
+    encode = compile_function(cls, _encoder_source(fields), "encode")
+    for field in fields:
+        if field.kind.type == "message":
+            _bind_later(encode, f"encode_{field.number}", field.kind.cls, _make_encoder, None)
+    return encode
+
+
+def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
+    fields, (counted, group) = fields_of(cls), options
+    decode = compile_function(cls, _decoder_source(cls, fields, counted=counted, group=group), "decode")
+    for field in fields:
+        if field.kind.type == "message":
+            _bind_later(
+                decode, f"decode_{field.number}", field.kind.cls, _make_decoder, (counted, field.kind.delimited)
+            )
+    return decode
+
+
+def source_of(cls: type[Message]) -> str:
+    """Return the Python text that encodes and decodes ``cls``, for reading."""
+    fields = fields_of(cls)
+    return f"# {cls.__module__}.{cls.__qualname__}\n\n{_encoder_source(fields)}\n\n{_decoder_source(cls, fields)}"
+
+
+def _encoder_source(fields: list[Field]) -> Source:
+    source = Source()
+    write_encoder(source, fields)
+    return source
+
+
+def _decoder_source(cls: type[Message], fields: list[Field], *, counted: bool = False, group: bool = False) -> Source:
+    source = Source()
+    write_decoder(source, fields, cls, counted=counted, group=group)
+    return source
+
+
+def compile_function(cls: type[Message], source: Source, name: str) -> Callable[..., Any]:
+    """Return the function ``name`` that ``source`` defines for ``cls``."""
+    # One for each function: _bind_later replaces names in it, and labels are the field numbers of this class.
+    namespace: dict[str, Any] = {**_RUNTIME, **source.constants}
+    exec(compile(str(source), f"<{name} {cls.__module__}.{cls.__qualname__}>", "exec"), namespace)
+    function: Callable[..., Any] = namespace[name]
+    return function
+
+
+def _bind_later(caller: Any, name: str, cls: Any, make: Callable[..., Any], options: Hashable) -> None:
+    """Give ``caller`` a global ``name`` that compiles the nested class when it is first called, and takes its place.
+
+    So a message class costs nothing until a message of it comes, and classes may contain each other.
+    """
+    namespace = caller.__globals__
+
+    def first(*arguments: Any) -> Any:
+        function = namespace[name] = variant_of(cls, make, options)
+        return function(*arguments)
+
+    namespace[name] = first

@@ -1,0 +1,368 @@
+"""Writes the decoder of one message class: a loop over the tags, a paragraph a tag.
+
+The loop looks only ahead of itself: a value that runs over the end is seen when the loop ends behind it. What does not
+parse makes the text raise something; what it was is found out afterwards.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from betterproto2 import Message
+
+from orbit_net._rpc.codec.fields import FIXED, VARINT, is_compilable
+from orbit_net._rpc.codec.runtime import FIELDS_AN_ELEMENT, Members, write
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._rpc.codec.fields import Field, Kind
+    from orbit_net._rpc.codec.source import Source
+
+
+_LEAF: Final = 4
+"""Tags that are compared one after the other; more of them are searched by halves."""
+
+
+def write_decoder(
+    source: Source, fields: list[Field], cls: type[Message], *, counted: bool, group: bool = False
+) -> None:
+    """Add ``def decode(data, position, end, depth, state, message=None)``, which returns a message.
+
+    With ``message``, what is read is merged into it. ``state`` is a list: how many elements may still come, then the
+    messages that :func:`~orbit_net._rpc.codec.runtime.finish` must see. ``counted`` says whether elements are counted.
+    The decoder of a ``group`` also takes its end tag, ``last``, and returns the message and the position after it.
+    """
+    for field in fields:
+        if field.key is not None:
+            _write_entry(source, field, field.key, counted=counted)
+    with source.block(f"def decode(data, position, end, depth, state, message=None{', last=0' if group else ''}):"):
+        with source.block("if not depth:"):
+            source.line("raise Broken")
+        with source.block("if message is None:"):
+            if counted and len(fields) >= FIELDS_AN_ELEMENT:
+                source.line(f"state[0] -= {len(fields) // FIELDS_AN_ELEMENT}")
+            source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
+            for field in fields:
+                source.line(f"{_local(field)} = {default_of(source, field)}")
+            source.line("unknown = None")
+        with source.block("else:"):
+            for field in fields:
+                # A singular message that comes in pieces is one message (protobuf, "Last One Wins"): the later piece
+                # goes on where the earlier one has ended, nested fields included.
+                source.line(f"{_local(field)} = message.{field.name}")
+            source.line("unknown = pieces(message, state)")
+        source.constant("Message", cls)
+        cases: dict[int, Callable[[], None]] = {}
+        for field in fields:
+            _add_cases(source, cases, field, fields, counted=counted)
+        _loop(source, cases, counted=counted, keep=True, group=group)
+        for field in fields:
+            source.line(f"message.{field.name} = {_local(field)}")
+        with source.block("if unknown is None:"):
+            source.line("message._unknown_fields = b''")
+        with source.block("elif unknown.__class__ is list:"):
+            source.line("message._unknown_fields = b''.join(unknown)")
+        if missing := " or ".join(f"{_local(field)} is None" for field in fields if field.required):
+            # A later piece of the message may still bring the field: the whole is checked at the end.
+            with source.block(f"if {missing}:"):
+                source.line("state.append(None)")
+        source.line("return message, position" if group else "return message")
+
+
+def is_plain(cls: type[Message]) -> bool:
+    """Whether a message may be made without calling the class: nobody would notice."""
+    return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
+
+
+def _loop(
+    source: Source, cases: dict[int, Callable[[], None]], *, counted: bool, keep: bool, group: bool = False
+) -> None:
+    with source.block("while position < end:"):
+        if counted:
+            source.line("state[0] -= 1")
+            with source.block("if state[0] < 0:"):
+                source.line("raise TooMany(position)")
+        source.lines("start = position", "tag = data[position]", "position += 1")
+        with source.block("if tag > 127:"):
+            # One byte is enough for field numbers up to 15; only the others pay for a call.
+            source.line("tag, position = prefix(data, start)")
+        if group:
+            with source.block("if tag == last and position <= end:"):
+                source.line("break")
+        _search(source, sorted(cases.items()), keep=keep)
+    with source.block("else:" if group else "if position != end:"):
+        source.line("raise Broken")
+
+
+def _search(source: Source, cases: list[tuple[int, Callable[[], None]]], *, keep: bool) -> None:
+    if len(cases) > _LEAF:
+        middle = len(cases) // 2
+        with source.block(f"if tag < {cases[middle][0]}:"):
+            _search(source, cases[:middle], keep=keep)
+        with source.block("else:"):
+            _search(source, cases[middle:], keep=keep)
+        return
+    word = "if"
+    for tag, write_case in cases:
+        with source.block(f"{word} tag == {tag}:"):
+            write_case()
+        word = "elif"
+    if cases:
+        with source.block("else:"):
+            _unknown(source, keep=keep)
+    else:
+        _unknown(source, keep=keep)
+
+
+def _unknown(source: Source, *, keep: bool) -> None:
+    # A known number with another wire type comes here too: tags are compared whole.
+    source.line("position = skip(data, position, end, tag, depth, state)")
+    if keep:
+        _keep(source, "data[start:position]")
+
+
+def _keep(source: Source, data: str) -> None:
+    """Add ``data`` to the unknown fields."""
+    with source.block("if unknown is None:"):
+        source.line("unknown = []")
+    source.line(f"unknown.append({data})")
+
+
+def _local(field: Field) -> str:
+    return f"field_{field.number}"
+
+
+def default_of(source: Source, field: Field) -> str:
+    """Return the expression for the value of a field that is not set."""
+    if field.key is not None:
+        return "{}"
+    if field.repeated:
+        return "[]"
+    return "None" if field.presence else _zero(source, field.kind, str(field.number))
+
+
+def _zero(source: Source, kind: Kind, label: str) -> str:
+    if kind.type == "enum":
+        return source.constant(f"ZERO_{label}", Members(kind.cls)[0])
+    if kind.type in VARINT:
+        return "False" if kind.type == "bool" else "0"
+    return {"string": "''", "bytes": "b''", "double": "0.0", "float": "0.0"}.get(kind.type, "0")
+
+
+def _add_cases(
+    source: Source, cases: dict[int, Callable[[], None]], field: Field, fields: list[Field], *, counted: bool
+) -> None:
+    kind, label, local = field.kind, str(field.number), _local(field)
+    if field.key is not None:
+
+        def entry() -> None:
+            _stop(source)
+            source.line(f"key, value = entry_{label}(data, position, stop, depth - 1, state)")
+            # A key that comes again replaces the value, without a merge: the last one counts (protobuf, "Maps").
+            source.line("position = stop")
+            if kind.closed:
+                _sort_out(source, kind, label, lambda: source.line(f"{local}[key] = value"))
+            else:
+                source.line(f"{local}[key] = value")
+
+        cases[field.tag(2)] = entry
+    elif field.repeated:
+
+        def one() -> None:
+            _read(source, kind, label, "None")
+            if kind.closed:
+                _sort_out(source, kind, label, lambda: source.line(f"{local}.append(value)"))
+            else:
+                source.line(f"{local}.append(value)")
+
+        cases[field.tag()] = one
+        if kind.packable:
+            # Both forms are read whatever the proto says: a writer may have an older or newer one (protobuf, "Packed
+            # Repeated Fields"). They may even alternate within one message, so each adds to the same list.
+            cases[field.tag(2)] = lambda: _read_packed(source, kind, label, local, counted=counted)
+    else:
+
+        def take() -> None:
+            if kind.closed:
+                source.line(f"{local} = value")
+            # Of several members on the wire only the last counts (protobuf, "Oneof Features"). Each is cleared here,
+            # and not at the end, because only here it is known which one came last.
+            for other in fields:
+                if field.group is not None and other.group == field.group and other is not field:
+                    source.line(f"{_local(other)} = None")
+
+        def single() -> None:
+            _read(source, kind, label, local, target="value" if kind.closed else local)
+            if kind.closed:
+                _sort_out(source, kind, label, take)
+            else:
+                take()
+
+        cases[field.tag()] = single
+
+
+def _sort_out(source: Source, kind: Kind, label: str, known: Callable[[], None]) -> None:
+    """Make ``value``, a number of a closed enum, a member of it and go on; without a name it is an unknown field."""
+    members = source.constant(f"MEMBERS_{label}", Members(kind.cls))
+    with source.block(f"if value in {members}:"):
+        source.line(f"value = {members}[value]")
+        known()
+    with source.block("else:"):
+        _keep(source, "data[start:position]")
+
+
+def _stop(source: Source) -> None:
+    """Read a length; ``stop`` is where the value ends."""
+    source.lines("size = data[position]", "position += 1")
+    with source.block("if size > 127:"):
+        source.line("size, position = prefix(data, position - 1)")
+    source.line("stop = position + size")
+    with source.block("if stop > end:"):
+        source.line("raise Broken")
+
+
+def _read(source: Source, kind: Kind, label: str, before: str, *, target: str = "value") -> None:
+    """Read one value into ``target``; ``before`` names what a message is merged into."""
+    if kind.type in VARINT:
+        _read_varint(source, kind, label, target)
+    elif kind.type in FIXED:
+        letter, size = FIXED[kind.type]
+        unpack = source.constant(f"unpack_{label}", Struct("<" + letter).unpack_from)
+        source.lines(f"({target},) = {unpack}(data, position)", f"position += {size}")
+    elif kind.delimited:
+        _read_message(source, kind, label, before, target)
+    else:
+        _stop(source)
+        if kind.type == "string":
+            errors = "" if kind.verify_utf8 else "'utf-8', 'surrogateescape'"
+            source.line(f"{target} = data[position:stop].decode({errors})")
+        elif kind.type == "bytes":
+            source.line(f"{target} = data[position:stop]")
+        else:
+            _read_message(source, kind, label, before, target)
+        source.line("position = stop")
+
+
+def _read_message(source: Source, kind: Kind, label: str, before: str, target: str) -> None:
+    source.constant(f"Message_{label}", kind.cls)
+    if kind.wrapper and before != "None":
+        again = f"(*{kind.native}_parts({before}))" if kind.native else f".from_wrapped({before})"
+        before = f"{before} if {before} is None else Message_{label}{again}"
+    if kind.delimited:
+        last = int(label) << 3 | 4
+        source.line(f"{target}, position = decode_{label}(data, position, end, depth - 1, state, {before}, {last})")
+    else:
+        merged = "" if before == "None" else f", {before}"
+        source.line(f"{target} = decode_{label}(data, position, stop, depth - 1, state{merged})")
+    if kind.native:
+        source.line(f"{target} = {kind.native}_value({target}.seconds, {target}.nanos)")
+    elif kind.wrapper:
+        source.line(f"{target} = {target}.to_wrapped()")
+
+
+_FOLD = {
+    "int32": ("{0} &= 0xFFFFFFFF", "if {0} > 0x7FFFFFFF: {0} -= 0x100000000"),
+    "int64": ("if {0} > 0x7FFFFFFFFFFFFFFF: {0} -= 0x10000000000000000",),
+    "uint32": ("{0} &= 0xFFFFFFFF",),
+    "uint64": (),
+    "sint32": ("{0} &= 0xFFFFFFFF",),
+    "sint64": (),
+    "bool": (),
+    "enum": ("{0} &= 0xFFFFFFFF", "if {0} > 0x7FFFFFFF: {0} -= 0x100000000"),
+}
+"""What a varint of more than one byte needs to become a number of its type."""
+
+
+def _read_varint(source: Source, kind: Kind, label: str, target: str) -> None:
+    source.lines(f"{target} = data[position]", "position += 1")
+    with source.block(f"if {target} > 127:"):
+        source.line(f"{target}, position = varint(data, position - 1)")
+        # Only here: a number of one byte is in the range of every type. A negative int32 has ten bytes, since it was
+        # widened to 64 bits by its writer, and one that is too wide is cut as by a cast in C++.
+        for text in _FOLD[kind.type]:
+            source.line(text.format(target))
+    if kind.type in ("sint32", "sint64"):
+        source.line(f"{target} = {target} >> 1 ^ -({target} & 1)")
+    elif kind.type == "bool":
+        source.line(f"{target} = {target} != 0")
+    elif kind.type == "enum" and not kind.closed:
+        source.line(f"{target} = {source.constant(f'MEMBERS_{label}', Members(kind.cls))}[{target}]")
+
+
+_FOLD_MANY = {
+    "int32": "[(one & 0xFFFFFFFF ^ 0x80000000) - 0x80000000 for one in values]",
+    "int64": "[(one ^ 0x8000000000000000) - 0x8000000000000000 for one in values]",
+    "uint32": "[one & 0xFFFFFFFF for one in values]",
+    "sint32": "[(one & 0xFFFFFFFF) >> 1 ^ -(one & 1) for one in values]",
+    "sint64": "[one >> 1 ^ -(one & 1) for one in values]",
+    "enum": "[(one & 0xFFFFFFFF ^ 0x80000000) - 0x80000000 for one in values]",
+}
+
+
+def _read_packed(source: Source, kind: Kind, label: str, local: str, *, counted: bool) -> None:
+    """Read the values of a packed field; numbers of one byte need no loop."""
+    _stop(source)
+    if kind.type in FIXED:
+        letter, size = FIXED[kind.type]
+        with source.block(f"if size % {size}:"):
+            source.line("raise Broken")
+        source.line(f'{local}.extend(unpack_from(f"<{{size // {size}}}{letter}", data, position))')
+    else:
+        # Bytes below 128 only, and each is a varint of its own: then the bytes are the list already, since iterating
+        # over them gives numbers. Flags, small counts and most enums are such; isascii() asks at the speed of C.
+        source.lines("values = data[position:stop]")
+        if counted and kind.type == "enum":
+            _count_packed(source, kind)
+        with source.block("if not values.isascii():"):
+            if counted and kind.type != "enum":
+                _count_packed(source, kind)
+            source.line("values = varints(values)")
+            if kind.type in _FOLD_MANY:
+                source.line(f"values = {_FOLD_MANY[kind.type]}")
+        if kind.type in ("sint32", "sint64"):
+            with source.block("else:"):
+                source.line("values = [ZIGZAG[one] for one in values]")
+        elif kind.type == "bool":
+            source.line("values = map(bool, values)")
+        elif kind.type == "enum":
+            members = source.constant(f"MEMBERS_{label}", Members(kind.cls))
+            if kind.closed:
+                with source.block(f"for one in [one for one in values if one not in {members}]:"):
+                    # The known ones of the same run are values, so the run cannot be kept as it came. Each unknown one
+                    # becomes a field of its own, unpacked, which every parser takes for the same.
+                    _keep(source, f"{write(int(label) << 3)!r} + signed32(one)")
+                source.line(f"values = [one for one in values if one in {members}]")
+            source.line(f"values = [{members}[one] for one in values]")
+        source.line(f"{local}.extend(values)")
+    source.line("position = stop")
+
+
+def _count_packed(source: Source, kind: Kind) -> None:
+    """Take the packed varints that Python looks at one by one from the budget: four numbers cost what a field does."""
+    source.line(f"state[0] -= count(values){'' if kind.type == 'enum' else ' >> 2'}")
+    with source.block("if state[0] < 0:"):
+        source.line("raise TooMany(position)")
+
+
+def _write_entry(source: Source, field: Field, key: Kind, *, counted: bool) -> None:
+    """Add the decoder of one map entry, a message of a key and a value that drops what else it has."""
+    label = str(field.number)
+    with source.block(f"def entry_{label}(data, position, end, depth, state):"):
+        with source.block("if not depth:"):
+            source.line("raise Broken")
+        # Either may be missing on the wire, and has its default then: an entry is a message like any other.
+        source.line(f"key = {_zero(source, key, f'{label}_key')}")
+        source.line("value = None" if field.kind.type == "message" else f"value = {_zero(source, field.kind, label)}")
+        cases: dict[int, Callable[[], None]] = {
+            # Field 1 is the key, field 2 the value (protobuf, "Maps").
+            8 | key.wire: lambda: _read(source, key, f"{label}_key", "None", target="key"),
+            16 | field.kind.wire: lambda: _read(source, field.kind, label, "value"),
+        }
+        _loop(source, cases, counted=counted, keep=False)
+        if field.kind.type == "message":
+            with source.block("if value is None:"):
+                wrapped = ".to_wrapped()" if field.kind.wrapper else ""
+                source.line(f"value = decode_{label}(b'', 0, 0, depth - 1, state){wrapped}")
+        source.line("return key, value")

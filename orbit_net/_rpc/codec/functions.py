@@ -1,0 +1,112 @@
+"""The functions that are compiled for a message class, with limits, and errors that say where."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.codec.compilation import counting_decoder_of, decoder_of, encoder_of
+from orbit_net._rpc.codec.explain import explain_bytes, explain_message
+from orbit_net._rpc.codec.failures import ElementLimitError, ParseError, SerializeError
+from orbit_net._rpc.codec.fields import is_compilable
+from orbit_net._rpc.codec.runtime import TooMany, finish
+from orbit_net.errors import DecodeError, EncodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+DEPTH: Final = 101
+"""A message and a hundred messages within each other: the limit of all other protobuf parsers."""
+_SMALL: Final = 32768
+"""Bytes of a message whose elements need not be counted: it cannot be long about them."""
+
+
+def compiled_encoder(cls: Any) -> Callable[[Any], bytes] | None:
+    """Return what encodes messages of ``cls``; None for a class of others. See :func:`encode_error`."""
+    return encoder_of(cls) if is_compilable(cls) else None
+
+
+def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
+    """Return what decodes messages of ``cls`` with at most ``limit`` elements, or raises :class:`DecodeError`.
+
+    None for a class of others.
+    """
+    if not is_compilable(cls):
+        return None
+    fast = decoder_of(cls)
+    small = min(_SMALL, 2 * limit)  # a field takes two bytes at least
+
+    def decode(data: bytes) -> Any:
+        if data.__class__ is not bytes:
+            # A slice of a bytearray or memoryview is one again, and would be found in the fields of the message.
+            data = bytes(data)
+        size = len(data)
+        state = [limit]
+        try:
+            if size <= small:
+                message = fast(data, 0, size, DEPTH, state)
+            else:
+                # Only input this long pays for the counting; the decoder of everyday messages does none.
+                message = counting_decoder_of(cls)(data, 0, size, DEPTH, state)
+        except Exception as error:
+            raise _decode_error(data, cls, error, limit) from error
+        if len(state) > 1 and finish(state):
+            _check_required(message, DecodeError)
+        return message
+
+    return decode
+
+
+def serialize(message: Any) -> bytes:
+    """Return the bytes of a message, for its own methods."""
+    try:
+        return encoder_of(type(message))(message)
+    except Exception as error:
+        raise SerializeError(*encode_error(message, error).args) from error
+
+
+def parse(cls: Any, data: bytes, into: Any = None) -> Any:
+    """Return the message in ``data``, or merge it ``into`` one; for its own methods, with no limit on elements."""
+    if data.__class__ is not bytes:
+        data = bytes(memoryview(data))
+    decode, state = decoder_of(cls), [sys.maxsize]
+    try:
+        message = decode(data, 0, len(data), DEPTH, state, into)
+    except Exception as error:
+        finish(state)
+        raise ParseError(*_decode_error(data, cls, error, sys.maxsize).args) from error
+    if len(state) > 1 and finish(state):
+        _check_required(message, ParseError)
+    return message
+
+
+def _check_required(message: Any, error: type[DecodeError]) -> None:
+    found = explain_message(message, DEPTH)
+    if found is not None:
+        raise error(f"{found[1]}: {found[0]}")
+
+
+def encode_error(message: Any, error: Exception) -> EncodeError:
+    """Return what to raise where a compiled encoder has raised ``error``: it says what is wrong with ``message``."""
+    name = type(message).__name__
+    if isinstance(error, RecursionError):
+        return EncodeError(f"{name} cannot be encoded: nested too deeply")
+    found = explain_message(message, DEPTH)
+    if found is None:
+        return EncodeError(f"{name} cannot be encoded: {error!r}")
+    return EncodeError(f"{found[1]}: {found[0]}")
+
+
+def _decode_error(data: bytes, cls: Any, error: Exception, limit: int) -> DecodeError:
+    if isinstance(error, RecursionError):
+        return DecodeError(f"{cls.__name__}: nested too deeply for what is left of the stack")
+    if isinstance(error, TooMany):
+        place = f"{cls.__name__} at byte {error.args[0]} of {len(data)}"
+        return ElementLimitError(f"{place}: more than {limit} elements (max_elements)")
+    found = explain_bytes(data, cls, DEPTH)
+    if found is None:
+        # The bytes are valid, and a hook of the class has failed.
+        return DecodeError(f"{cls.__name__} at byte 0 of {len(data)}: {error!r}")
+    reason, offset, path = found
+    return DecodeError(f"{path} at byte {offset} of {len(data)}: {reason}")

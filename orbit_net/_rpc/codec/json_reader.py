@@ -1,0 +1,352 @@
+"""ProtoJSON to messages: one compiled function for each class and set of options, which takes Python values."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from betterproto2 import Casing
+from betterproto2.casing import safe_snake_case
+
+from orbit_net._rpc.codec import json_values
+from orbit_net._rpc.codec.compilation import compile_function, encoder_of, variant_of
+from orbit_net._rpc.codec.decoder import default_of, is_plain
+from orbit_net._rpc.codec.failures import JsonSyntaxError, ParseError, UnknownFieldError, UnknownTypeError
+from orbit_net._rpc.codec.fields import RANGES, fields_of
+from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.json_values import Invalid, read_key, read_scalar, unexpected
+from orbit_net._rpc.codec.pool import SPECIAL, enum_names, extensions_of, find_type, takes_null, well_known
+from orbit_net._rpc.codec.runtime import Members
+from orbit_net._rpc.codec.source import Source
+from orbit_net._rpc.codec.times import duration_parts, duration_value, timestamp_parts, timestamp_value
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._rpc.codec.fields import Field, Kind
+
+    Read = Callable[[Any, int], Any]
+
+
+_NEGATIVE_ZERO: Final = re.compile(r"-0(?![\d.eE])")
+
+
+class _Options(NamedTuple):
+    """``python``: the input is not from a JSON text, and may have datetimes, tuples and the Python names of enums."""
+
+    ignore_unknown: bool
+    python: bool
+
+
+def from_dict(cls: Any, value: Any, *, ignore_unknown: bool = False) -> Any:
+    """Return the message of ProtoJSON given as Python values. Raises :class:`DecodeError` with the field's path."""
+    return _read(cls, value, _Options(ignore_unknown, python=True))
+
+
+def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> Any:
+    """Return the message of a ProtoJSON text. Raises :class:`DecodeError` with the path of the field."""
+    try:
+        if not isinstance(text, str):
+            text = text.decode(json.detect_encoding(text))
+        value = (_SIGNED_DECODER if _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
+    except json.JSONDecodeError as error:
+        raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
+    except ValueError as error:
+        raise ParseError(f"{cls.__name__}: invalid JSON: {error}") from None
+    except RecursionError:
+        raise ParseError(f"{cls.__name__}: nested too deeply") from None
+    return _read(cls, value, _Options(ignore_unknown, python=False))
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) != len(pairs):
+        key = next(key for key, _ in pairs if found.pop(key, found) is found)
+        raise ValueError(f"duplicate key {key!r:.80}")
+    return found
+
+
+def _reject_constant(name: str) -> None:
+    raise ValueError(f"{name} must be quoted")
+
+
+_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_reject_constant)
+_SIGNED_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_unique,
+    parse_constant=_reject_constant,
+    parse_int=lambda text: -0.0 if text == "-0" else int(text),
+)
+"""Slower, for the rare text with ``-0``: C++ and Go write a negative zero so, and an int has no sign for it."""
+
+
+def _read(cls: Any, value: Any, options: _Options) -> Any:
+    try:
+        return _reader_of(cls, options)(value, DEPTH)
+    except Invalid as error:
+        raise error.error(f"{cls.__name__}{error.path}: {error}") from None
+    except RecursionError:
+        raise ParseError(f"{cls.__name__}: nested too deeply") from None
+
+
+def _reader_of(cls: Any, options: _Options) -> Read:
+    return variant_of(cls, _make_reader, options)
+
+
+def _make_reader(cls: Any, options: _Options) -> Read:
+    name, fields = well_known(cls), fields_of(cls)
+    if name not in SPECIAL:
+        return _compile(cls, options)
+    if name == "Any":
+        return partial(_read_any, cls, options)
+    if name == "Value":
+        return partial(_read_value, cls, {field.name: _item(field.kind, options) for field in fields})
+    first = _whole(fields[0], _item(fields[0].kind, options), options)
+    # betterproto2 writes a FieldMask as an object of its fields, and its from_dict takes that form for the others too.
+    as_object = name == "FieldMask" or (options.python and name not in ("Struct", "ListValue"))
+
+    def read(value: Any, depth: int) -> Any:
+        if as_object and isinstance(value, Mapping):
+            return variant_of(cls, _compile, options)(value, depth)
+        if name in ("Timestamp", "Duration"):
+            return cls(*_read_time(name, value, options))
+        if name == "BytesValue" and isinstance(value, bytes):
+            return cls(value)
+        return cls(json_values.read_field_mask(value) if name == "FieldMask" else first(value, depth))
+
+    return read
+
+
+def _read_time(name: str, value: Any, options: _Options) -> tuple[int, int]:
+    if options.python and isinstance(value, datetime if name == "Timestamp" else timedelta):
+        try:
+            return timestamp_parts(value) if name == "Timestamp" else duration_parts(value)
+        except ValueError as error:
+            raise Invalid(str(error)) from None
+    return json_values.read_timestamp(value) if name == "Timestamp" else json_values.read_duration(value)
+
+
+def _compile(cls: Any, options: _Options) -> Read:
+    source, fields = Source(), fields_of(cls)
+    source.constants.update(
+        Invalid=Invalid,
+        Message=cls,
+        KEYS=frozenset(field.json_name for field in fields),
+        normalize=partial(_normalize, cls, _aliases(cls), options),
+        inf=math.inf,
+    )
+    with source.block("def from_dict(found, depth):"):
+        source.lines("if depth <= 0: raise Invalid('nested too deeply')", "unknown = b''")
+        with source.block("if type(found) is not dict or not KEYS.issuperset(found):"):
+            source.line("found, unknown = normalize(found, depth)")
+        source.line("message = new(Message)" if is_plain(cls) else "message = Message()")
+        oneofs = {group: f"seen_{n}" for n, group in enumerate({field.group for field in fields} - {None})}
+        source.lines(*(f"{flag} = None" for flag in oneofs.values()))
+        with source.block("try:"):
+            source.line("at = ''")
+            for field in fields:
+                _field(source, field, oneofs.get(field.group), options)
+        with source.block("except Invalid as error:"):
+            source.lines("error.within(at)", "raise")
+        source.lines("message._unknown_fields = unknown", "return message")
+    return compile_function(cls, source, "from_dict")
+
+
+def _field(source: Source, field: Field, flag: str | None, options: _Options) -> None:
+    read = source.constant(f"read_{field.number}", _whole(field, _item(field.kind, options), options))
+    at, default = f"at = {'.' + field.json_name!r}", default_of(source, field)
+    single = not field.repeated and field.key is None
+    source.line(f"value = found.get({field.json_name!r})")
+    # null means "not set", except for the two types of which it is a value.
+    absent = f"{field.json_name!r} not in found" if single and takes_null(field.kind) else "value is None"
+    source.line(f"if {absent}: value = {default}")
+    if single and (shortcut := _shortcut(source, field)):
+        source.line(f"elif {shortcut}")
+    with source.block("else:"):
+        source.lines(at, f"value = {read}(value, depth)")
+        if single and field.kind.type == "enum":
+            source.line(f"if value is None: value = {default}")
+    if flag:
+        with source.block("if value is not None:"):
+            text = f" is set too, and both are members of the oneof {field.group}"
+            source.lines(at, f"if {flag}: raise Invalid({flag} + {text!r})", f"{flag} = {field.json_name!r}")
+    if field.required:
+        source.line(f"if value is None: {at}; raise Invalid('the required field is not set')")
+    source.line(f"message.{field.name} = value")
+
+
+def _shortcut(source: Source, field: Field) -> str | None:
+    """Return the test for a usual ``value``, which needs no call, and after a colon its conversion."""
+    kind = field.kind.type
+    if kind == "enum":
+        members = {name: field.kind.cls(number) for name, number in enum_names(field.kind.cls).items()}
+        names = source.constant(f"NAMES_{field.number}", members)
+        return f"type(value) is str and value in {names}: value = {names}[value]"
+    if kind.endswith("64"):
+        digits = "len(value) < 19 and value.isascii() and value.isdigit() and value[0] != '0'"
+        return f"type(value) is str and {digits}: value = int(value)"
+    if kind in RANGES:
+        return f"type(value) is int and {RANGES[kind][0]} <= value <= {RANGES[kind][1]}: pass"
+    return {
+        "string": "type(value) is str and value.isascii(): pass",
+        "bool": "type(value) is bool: pass",
+        "double": "type(value) is float and -inf < value < inf: pass",
+    }.get(kind)
+
+
+def _aliases(cls: Any) -> dict[str, str]:
+    """Return the JSON name of each key that is accepted: also proto names, and the keys that betterproto2 writes."""
+    fields = fields_of(cls)
+    return {
+        **{casing(field.name).rstrip("_"): field.json_name for field in fields for casing in Casing},
+        **{field.name: field.json_name for field in fields},
+        **{field.proto_name: field.json_name for field in fields},
+        **{field.json_name: field.json_name for field in fields},
+    }
+
+
+def _normalize(cls: Any, aliases: dict[str, str], options: _Options, found: Any, depth: int) -> tuple[Any, bytes]:
+    """Return an object with JSON names as its keys, and the encoded extensions that it had."""
+    if not isinstance(found, Mapping):
+        raise unexpected("an object", found)
+    known, unknown = {}, []
+    for key, value in found.items():
+        name = aliases.get(key)
+        if name is None and options.python and isinstance(key, str) and not key.startswith("["):
+            name = aliases.get(safe_snake_case(key))
+        if name in known:
+            raise Invalid(f"the field {name} is given twice, under different names")
+        if name is not None:
+            known[name] = value
+            continue
+        holders = (one for one in extensions_of(cls) if any(field.json_name == key for field in fields_of(one)))
+        if holder := next(holders, None):
+            unknown.append(encoder_of(holder)(_reader_of(holder, options)({key: value}, depth)))
+        elif not options.ignore_unknown:
+            raise Invalid(f"unknown field {key!r:.80}", UnknownFieldError)
+    return known, b"".join(unknown)
+
+
+def _whole(field: Field, item: Read, options: _Options) -> Read:
+    """Return the reader of a field from that of one of its values."""
+    if field.key is not None:
+        return partial(_read_map, field.key.type, item)
+    if not field.repeated:
+        return item
+    if field.kind.type == "message" and not field.kind.wrapper:
+        # One call less for each element than through `item`.
+        return lambda values, depth: _read_list(_reader_of(field.kind.cls, options), options.python, values, depth - 1)
+    read = partial(_read_list, item, options.python)
+    if field.kind.type == "enum":
+        return lambda values, depth: [value for value in read(values, depth) if value is not None]
+    return read
+
+
+def _read_list(item: Read, python: bool, values: Any, depth: int) -> list[Any]:
+    if type(values) is not list and (
+        not python or isinstance(values, (str, bytes, Mapping)) or not hasattr(values, "__iter__")
+    ):
+        raise unexpected("an array", values)
+    out = []
+    try:
+        for value in values:
+            out.append(item(value, depth))  # noqa: PERF401 - the length of `out` is the index of a failure
+    except Invalid as error:
+        error.within(f"[{len(out)}]")
+        raise
+    return out
+
+
+def _read_map(key_type: str, item: Read, values: Any, depth: int) -> dict[Any, Any]:
+    if not isinstance(values, Mapping):
+        raise unexpected("an object", values)
+    out = {}
+    for key, value in values.items():
+        try:
+            out[read_key(key_type, key)] = item(value, depth)
+        except Invalid as error:
+            error.within(f"[{key!r:.80}]")
+            raise
+    if len(out) != len(values):
+        raise Invalid("two keys of the map are the same value")
+    return {key: value for key, value in out.items() if value is not None}
+
+
+def _item(kind: Kind, options: _Options) -> Read:
+    """Return the reader of one value. It returns None for an unknown enum value that is to be ignored."""
+    if kind.type == "enum":
+        names: dict[Any, int] = {**(kind.cls.__members__ if options.python else {}), **enum_names(kind.cls)}
+        return partial(_read_enum, kind, names | ({None: 0} if takes_null(kind) else {}), Members(kind.cls), options)
+    if kind.type != "message":
+        return lambda value, _: read_scalar(kind.type, options.python, value)
+    read = None
+
+    def nested(value: Any, depth: int) -> Any:
+        nonlocal read
+        if read is None:  # not before it is needed: classes may contain each other
+            read = _reader_of(kind.cls, options)
+        message = read(value, depth - 1)
+        if not kind.wrapper:
+            return message
+        if kind.native:
+            return (timestamp_value if kind.native == "timestamp" else duration_value)(message.seconds, message.nanos)
+        return message.to_wrapped()
+
+    return nested
+
+
+def _read_enum(kind: Kind, names: dict[Any, int], members: Members, options: _Options, value: Any, _: int) -> Any:
+    if (value is None or isinstance(value, str)) and value in names:
+        return members[names[value]]
+    if not isinstance(value, str) or value.lstrip("-").isdigit():
+        number = read_scalar("enum", False, value)
+        if number in members or not kind.closed:
+            return members[number]
+    if options.ignore_unknown:
+        return None
+    raise Invalid(f"{value!r:.80} is not a value of the enum {kind.cls.__name__}")
+
+
+def _read_value(cls: Any, items: dict[str, Read], value: Any, depth: int) -> Any:
+    if depth <= 0:
+        raise Invalid("nested too deeply")
+    if value is None:
+        name = "null_value"
+    elif isinstance(value, (bool, str)):
+        name = "bool_value" if isinstance(value, bool) else "string_value"
+    elif isinstance(value, (Mapping, list, tuple)):
+        name = "struct_value" if isinstance(value, Mapping) else "list_value"
+    elif type(value) is int and abs(value) <= 2**53:
+        return cls(number_value=value)
+    else:
+        name = "number_value"
+    return cls(**{name: items[name](value, depth)})
+
+
+def _read_any(cls: Any, options: _Options, found: Any, depth: int) -> Any:
+    if not isinstance(found, Mapping):
+        raise unexpected("an object", found)
+    if depth <= 0:
+        raise Invalid("nested too deeply")
+    if not found:
+        return cls()
+    rest = dict(found)
+    url = rest.pop("@type", None)
+    if not isinstance(url, str):
+        raise unexpected('a type URL in "@type"', url)
+    try:
+        packed = find_type(cls, url)
+    except UnknownTypeError as error:
+        raise Invalid(error.args[0], UnknownTypeError) from None
+    value: Any = rest
+    if well_known(packed) in SPECIAL:
+        if "value" not in rest or (len(rest) > 1 and not options.ignore_unknown):
+            raise Invalid(f'an Any with a {packed.__name__} has the keys "@type" and "value"')
+        value = rest["value"]
+    elif well_known(packed) == "Empty" and rest == {"value": {}}:  # as Go writes it
+        value = {}
+    return cls(url, encoder_of(packed)(_reader_of(packed, options)(value, depth - 1)))

@@ -1,0 +1,74 @@
+"""Proto names of generated classes, and lookups by name: well-known types, ``Any`` and extensions.
+
+Classes from betterproto2's plugin declare neither their name nor their pool; both are derived from their module.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._rpc.codec.failures import UnknownTypeError
+
+if TYPE_CHECKING:
+    from betterproto2 import MessagePool
+
+    from orbit_net._rpc.codec.fields import Kind
+
+
+URL_PREFIX: Final = "type.googleapis.com/"
+
+SPECIAL: Final = frozenset(
+    {"Any", "Duration", "FieldMask", "ListValue", "Struct", "Timestamp", "Value"}
+    | {f"{name}Value" for name in ("Bool", "Bytes", "Double", "Float", "Int32", "Int64", "String", "UInt32", "UInt64")}
+)
+"""The well-known types that have a JSON form of their own."""
+
+_EXTENSIONS: Final = "_orbit_net_extensions"
+
+
+def register(pool: MessagePool, cls: Any, name: str, extends: str) -> None:
+    """Add a message class to ``pool``: under ``name``, or as a set of extensions of the message ``extends``."""
+    if extends:
+        vars(pool).setdefault(_EXTENSIONS, {}).setdefault(extends, []).append(cls)
+    else:
+        pool.url_to_type[URL_PREFIX + name], pool.type_to_url[cls] = cls, URL_PREFIX + name
+
+
+def extensions_of(cls: Any) -> list[Any]:
+    """Return the classes that declare extensions of ``cls``, from the modules imported so far."""
+    by_name: dict[str, list[Any]] = getattr(getattr(cls, "__proto_pool__", None), _EXTENSIONS, {})
+    return by_name.get(getattr(cls, "__proto_name__", ""), [])
+
+
+def find_type(any_class: Any, url: str, pool: MessagePool | None = None) -> Any:
+    """Return the class for a type URL, of whatever host, from ``pool`` or else the pool of ``any_class``."""
+    pool = pool or getattr(any_class, "__proto_pool__", None) or sys.modules[any_class.__module__].default_message_pool
+    _, slash, name = url.rpartition("/")
+    found = pool.url_to_type.get(url) or (slash and pool.url_to_type.get(URL_PREFIX + name))
+    if not found:
+        raise UnknownTypeError(f"cannot unpack the unregistered type {url!r:.200}; import the module that defines it")
+    return found
+
+
+def well_known(cls: Any) -> str | None:
+    """Return the name of a message or enum of the package ``google.protobuf``, and None for any other."""
+    declared: str | None = getattr(cls, "__proto_name__", None)
+    if declared is None:
+        return cls.__name__ if cls.__module__.endswith("google.protobuf") else None
+    package, _, name = declared.rpartition(".")
+    return name if package == "google.protobuf" else None
+
+
+def takes_null(kind: Kind) -> bool:
+    """Whether JSON's ``null`` is a value of the type, rather than the absence of one."""
+    return kind.cls is not None and well_known(kind.cls) in ("Value", "NullValue")
+
+
+def enum_names(cls: Any) -> dict[str, int]:
+    """Return the numbers of an enum by their proto names. Of aliases, the one to write comes first."""
+    declared: dict[str, int] | None = getattr(cls, "__proto_values__", None)
+    if declared is not None:
+        return declared
+    renamed: dict[str, int] = cls.betterproto_renamed_proto_names_to_value()
+    return renamed | {name: int(one) for name, one in cls.__members__.items() if one not in renamed.values()}

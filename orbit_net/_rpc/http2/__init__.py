@@ -1,0 +1,58 @@
+"""The sans-IO core: HTTP/2 and gRPC framing as pure state machines.
+
+Nothing in here awaits, opens a socket, logs, asks the time or draws a random number (a test reads the imports).
+"""
+
+from typing import TYPE_CHECKING
+
+from orbit_net._base.deprecation import renamed_names
+from orbit_net._rpc.http2.connection import Connection
+from orbit_net._rpc.http2.connection_age import LifeSettings
+from orbit_net._rpc.http2.counters import Counters
+from orbit_net._rpc.http2.events import (
+    ConnectionFailed,
+    Event,
+    GoAwayReceived,
+    HeadersReceived,
+    LateTrailers,
+    MessagesReceived,
+    PingAcknowledged,
+    SettingsReceived,
+    StreamEnded,
+    StreamFailed,
+    StreamReset,
+    TrailersReceived,
+)
+from orbit_net._rpc.http2.hpack import HeaderBlock, HeaderTemplate
+from orbit_net._rpc.http2.keepalive import KeepaliveSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2.limits import FloodLimits
+from orbit_net._rpc.http2.peer_timeouts import PatienceSettings
+from orbit_net._rpc.http2.settings import WireSettings
+
+__all__ = [
+    "Connection",
+    "ConnectionFailed",
+    "Counters",
+    "Event",
+    "FloodLimits",
+    "GoAwayReceived",
+    "HeaderBlock",
+    "HeaderTemplate",
+    "HeadersReceived",
+    "KeepaliveSettings",
+    "LateTrailers",
+    "LifeSettings",
+    "MessagesReceived",
+    "PatienceSettings",
+    "PingAcknowledged",
+    "ServerKeepaliveSettings",
+    "SettingsReceived",
+    "StreamEnded",
+    "StreamFailed",
+    "StreamReset",
+    "TrailersReceived",
+    "WireSettings",
+]
+
+if not TYPE_CHECKING:
+    __getattr__ = renamed_names(__name__, {"Traffic": "orbit_net._rpc.http2.Counters"})

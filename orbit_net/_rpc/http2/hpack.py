@@ -1,0 +1,263 @@
+"""Header blocks: HPACK by the ``hpack`` package, and what makes it cheap for gRPC.
+
+Nearly every call of a connection sends the same few header lists. So the constant part of a list is a
+:class:`HeaderTemplate` whose encoded bytes are kept, and a received block that has been decoded before is not decoded
+again. Both memories are valid only while the dynamic table that they refer to has not changed; it changes a few dozen
+times in a connection's life, because everything that varies (metadata, timeouts) travels as a literal that is never
+added to the table, and templates are added only while there is room (RFC 7541 §2.3.2: an insertion into a full table
+evicts, and would invalidate every index that we remember).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import hpack
+from h2.errors import ErrorCodes
+from hpack.hpack import encode_integer
+
+from orbit_net._rpc.http2.field_reader import FieldReader, TableEntries
+from orbit_net._rpc.http2.header_block import Field, HeaderBlock
+from orbit_net.errors import RemoteProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hpack.table import HeaderTable
+
+__all__ = ["Field", "HeaderBlock", "HeaderDecoder", "HeaderEncoder", "HeaderTemplate", "list_size"]
+
+MAX_TABLE_SIZE: Final = 4096
+"""Bytes of dynamic table that we use or let the peer use (RFC 7541 §4.1; the protocol's own default)."""
+
+_ENTRY_OVERHEAD: Final = 32  # RFC 7541 §4.1
+_REMEMBERED: Final = 65_536
+"""Bytes of blocks of one connection that are remembered."""
+_REMEMBERED_BLOCKS: Final = 128
+_SMALL: Final = 512
+"""Bytes of a block that is remembered beside others of its method; of larger ones only the last is."""
+_METHOD: Final = 4
+"""Bytes at the beginning of a block that tell the methods of a client apart whose pseudo headers are in the table."""
+_CHANGES: Final = 8
+"""Fields of a list that may differ from the last one without its being read as a whole."""
+
+# Values that must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3).
+_SECRET: Final = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"x-api-key"})
+
+
+def list_size(fields: Sequence[Field]) -> int:
+    """Return the size of a header list as HTTP/2 counts it (RFC 9113 §6.5.2): names, values and 32 bytes a field."""
+    size = _ENTRY_OVERHEAD * len(fields)
+    for name, value in fields:
+        size += len(name) + len(value)
+    return size
+
+
+class HeaderTemplate:
+    """A header list that is sent again and again; compared by identity, so make one and keep it.
+
+    Fields that vary go behind it, or, when they must come early, between its pseudo headers and the rest.
+    """
+
+    __slots__ = ("fields", "pseudo", "size")
+
+    def __init__(self, fields: Sequence[Field]) -> None:
+        self.fields = tuple(fields)
+        self.pseudo = sum(name[:1] == b":" for name, _ in self.fields)
+        self.size = list_size(self.fields)
+
+    def __repr__(self) -> str:
+        return f"<HeaderTemplate {b', '.join(name for name, _ in self.fields).decode('latin-1')}>"
+
+
+class HeaderEncoder:
+    """Encodes our header lists for one connection. Call it in the order in which the blocks are sent."""
+
+    __slots__ = ("_encoded", "_encoder")
+
+    def __init__(self) -> None:
+        self._encoder = hpack.Encoder()
+        self._encoder.header_table.dynamic_entries = TableEntries()  # type: ignore[assignment]
+        self._encoded: dict[HeaderTemplate, tuple[bytes, bytes]] = {}
+
+    def limit_table(self, peer_limit: int) -> None:
+        """Follow the peer's SETTINGS_HEADER_TABLE_SIZE, up to our own limit."""
+        size = min(peer_limit, MAX_TABLE_SIZE)
+        if size != self._encoder.header_table_size:
+            self._encoder.header_table_size = size
+            self._encoded.clear()
+            # Only the smallest and the last may be said: one between them may be above the limit that now holds.
+            due = self._encoder.table_size_changes
+            due[:] = [min(due), size] if min(due) < size else [size]
+
+    def encode(self, template: HeaderTemplate, extra: Sequence[Field] = (), early: Sequence[Field] = ()) -> bytes:
+        """Return the block of the template's pseudo headers, ``early``, its other fields and ``extra``, in this order.
+
+        What is not in the template stays out of the table.
+        """
+        # A block refers to entries of the dynamic table by their distance from its newest (RFC 7541 §2.3.3), so the
+        # same bytes mean the same list as long as nothing was inserted. After its first use a template's fields are in
+        # the table: the second encoding only refers, inserts nothing, and its bytes hold until the table changes.
+        pseudo, rest = self._encoded.get(template) or self._encode_template(template)
+        if not extra and not early:
+            return pseudo + rest
+        parts = [pseudo]
+        for name, value in early:
+            parts.append(_literal(name, value))
+        parts.append(rest)
+        for name, value in extra:
+            parts.append(_literal(name, value))
+        return b"".join(parts)
+
+    def _encode_template(self, template: HeaderTemplate) -> tuple[bytes, bytes]:
+        update = self._encoder.encode(())  # a change of the table size that is due: said once, so not remembered
+        table = self._encoder.header_table
+        before = _mark(table)
+        room = table.maxsize - list_size(tuple(table.dynamic_entries))
+        fields: list[tuple[bytes, bytes, bool]]
+        if template.size <= room or before[0] == 0:
+            fields = [(name, value, name in _SECRET) for name, value in template.fields]
+        else:
+            # hpack indexes whatever is not sensitive. Without room, what is in a table already is still referred to.
+            fields = [(name, value, not _is_indexed(table, name, value)) for name, value in template.fields]
+        block = self._encoder.encode(fields[: template.pseudo]), self._encoder.encode(fields[template.pseudo :])
+        if _unchanged(table, before):
+            self._encoded[template] = block
+        else:
+            self._encoded.clear()
+        return (update + block[0], block[1]) if update else block
+
+
+class HeaderDecoder:
+    """Decodes the peer's blocks of one connection, in the order of their arrival.
+
+    A list over ``max_list_size`` bytes, or a block that is not HPACK, ends the connection: the table is out of step.
+    """
+
+    __slots__ = ("_known", "_last", "_reader", "_room")
+
+    def __init__(self, max_list_size: int) -> None:
+        self._reader = FieldReader(max_list_size, MAX_TABLE_SIZE)
+        self._known: dict[bytes, HeaderBlock] = {}
+        self._last: dict[bytes, tuple[bytes, list[int], HeaderBlock]] = {}
+        self._room = _REMEMBERED
+
+    def decode(self, block: bytes) -> HeaderBlock:
+        """Return the list of one block; raises :class:`RemoteProtocolError` when it cannot be read."""
+        # The other side of the same: a block that inserted nothing decodes to the same list until the table changes,
+        # and the requests of one stub differ in nothing but their literals. Most calls find their headers decoded.
+        known = self._known.get(block)
+        if known is not None:
+            return known
+        table = self._reader.table
+        try:
+            similar = self._find_similar(block)
+            if similar is not None:
+                return similar
+            before = _mark(table)
+            fields = self._reader.read(block)
+        except hpack.OversizedHeaderListError as error:
+            raise RemoteProtocolError(str(error), ErrorCodes.ENHANCE_YOUR_CALM) from error
+        except (hpack.HPACKError, IndexError) as error:
+            # Not its text: that may show the address of a buffer, and the peer gets to read this.
+            reason = f"a header block that is not HPACK: {type(error).__name__}"
+            raise RemoteProtocolError(reason, ErrorCodes.COMPRESSION_ERROR) from error
+        decoded = HeaderBlock(fields, self._reader.size)
+        if _unchanged(table, before):
+            self._remember(block, decoded)
+        elif self._room < _REMEMBERED:
+            self._forget()
+        return decoded
+
+    def _remember(self, block: bytes, decoded: HeaderBlock) -> None:
+        size = max(len(block), _REMEMBERED // _REMEMBERED_BLOCKS)
+        if self._room < size:
+            self._forget()
+        self._room -= size
+        if len(block) <= _SMALL:
+            self._known[block] = decoded
+        if decoded.fault is None:
+            self._last[block[:_METHOD]] = block, self._reader.ends, decoded
+
+    def _forget(self) -> None:
+        self._known.clear()
+        self._last.clear()
+        self._room = _REMEMBERED
+
+    def _find_similar(self, block: bytes) -> HeaderBlock | None:
+        """Return a list that differs from the last one of its method in a few values; only those are read.
+
+        Such are a request id, or the ``grpc-timeout`` of calls that inherit their deadline:
+
+            ┌ pseudo headers ┬ 00 0C grpc-timeout 05 9873m ┬ te, content-type, …, metadata ┬ 00 0C x-request-id … ┐
+            └─ the same bytes ┴─────── read ───────────────┴───────── the same bytes ──────┴──────── read ────────┘
+
+        Both blocks are looked at from the beginning of a field on, so that equal bytes mean equal fields while the
+        table is unchanged.
+        """
+        last = self._last.get(block[:_METHOD])
+        if last is None:
+            return None
+        old, ends, decoded = last
+        before = len(decoded.pseudo)
+        changes: list[tuple[int, Field]] = []
+        number = start = at = 0
+        while old[at:] != block[start:]:
+            number = _first_difference(old, at, ends, number, block, start)
+            if number == len(ends) or number < before or len(changes) == _CHANGES:
+                return None
+            start += (ends[number - 1] if number else 0) - at
+            # What enters the table, and what is named by its place there, is no value that varies.
+            if start >= len(block) or block[start] & 0xEF:
+                return None
+            field, start = self._reader.literal(block, start)
+            changes.append((number - before, field))
+            at = ends[number]
+            number += 1
+        found = decoded.having(changes) if changes else decoded
+        return None if found is None or found.size > self._reader.max_list_size else found
+
+
+def _first_difference(old: bytes, at: int, ends: list[int], number: int, block: bytes, start: int) -> int:
+    """Return the number of the first field of ``old``, from ``number`` on, that does not stand in ``block`` as well.
+
+    That field begins in ``old`` at ``at``, and what to compare it with in ``block`` at ``start``.
+    """
+    low, high = number, len(ends)
+    while low < high:
+        middle = (low + high) // 2
+        if block.startswith(old[at : ends[middle]], start):
+            low = middle + 1
+        else:
+            high = middle
+    return low
+
+
+def _mark(table: HeaderTable) -> tuple[int, Field | None, int]:
+    """Return what :func:`_unchanged` compares: length, newest entry and capacity of a dynamic table."""
+    entries = table.dynamic_entries
+    return len(entries), entries[0] if entries else None, table.maxsize
+
+
+def _unchanged(table: HeaderTable, mark: tuple[int, Field | None, int]) -> bool:
+    """Whether nothing was inserted, evicted or resized since ``mark``.
+
+    Every insertion puts a new tuple in front, so the identity of the front tells, as long as the mark keeps the old one
+    alive; equality would not, because the same field can be inserted twice.
+    """
+    length, front, capacity = _mark(table)
+    return front is mark[1] and length == mark[0] and capacity == mark[2]
+
+
+def _is_indexed(table: HeaderTable, name: bytes, value: bytes) -> bool:
+    match = table.search(name, value)
+    return match is not None and match[2] is not None
+
+
+def _literal(name: bytes, value: bytes) -> bytes:
+    """Encode a field that enters no table; a secret says so to every proxy on the way (RFC 7541 §6.2.2, §6.2.3)."""
+    first = 0x10 if name in _SECRET else 0x00
+    size, length = len(name), len(value)
+    if size < 0x7F and length < 0x7F:
+        return b"%c%c%b%c%b" % (first, size, name, length, value)
+    return b"%c%b%b%b%b" % (first, bytes(encode_integer(size, 7)), name, bytes(encode_integer(length, 7)), value)

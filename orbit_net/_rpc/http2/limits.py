@@ -1,0 +1,209 @@
+"""Counters against floods: pure, with the time as an argument.
+
+Each bucket answers one kind of abuse with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). What an honest and busy peer
+sends in proportion to real traffic never counts: acknowledgements, pings between data, window updates for what we sent.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from h2.errors import ErrorCodes
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import Seconds, seconds, settle
+from orbit_net.errors import ConfigurationError, RemoteProtocolError
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.http2.keepalive import PingStrikes
+
+
+@set_module("orbit_net.server")
+@dataclass(frozen=True, slots=True)
+class FloodLimits:
+    """How much of what costs us more than the peer is borne before the connection is ended.
+
+    ``resets`` are RST_STREAM frames received for streams on which no DATA of ours was sent (CVE-2023-44487), and those
+    that the peer's own errors make us send (CVE-2025-8671): taking the first reply and leaving is no abuse. Neither is
+    a reset at the call's deadline, or of a stream that has been open for ``reset_grace`` seconds.
+    ``control`` frames are PING, SETTINGS, PRIORITY and unknown ones (CVE-2019-9512, -9513, -9515); ``empty`` is how
+    many DATA frames in a row may carry nothing (CVE-2019-9518); ``control_backlog`` is how many bytes of unsent answers
+    are held before reading pauses.
+    """
+
+    resets: int = 200
+    resets_per_second: float = 20.0
+    control: int = 1_000
+    control_per_second: float = 100.0
+    empty: int = 10
+    continuations: int = 64
+    control_backlog: int = 65_536
+    reset_grace: Seconds = seconds(0.05)
+
+    def __post_init__(self) -> None:
+        settle(self, "reset_grace")
+        for name in self.__slots__:
+            value = getattr(self, name)
+            if value <= 0:
+                raise ConfigurationError(f"FloodLimits.{name} is {value!r}; it must be positive")
+
+
+class TokenBucket:
+    """``size`` tokens at first, refilled at ``rate`` tokens a second."""
+
+    __slots__ = ("_filled_at", "rate", "size", "tokens")
+
+    def __init__(self, size: float, rate: float) -> None:
+        self.size = size
+        self.rate = rate
+        self.tokens = size
+        self._filled_at: float | None = None
+
+    def take(self, now: float, tokens: float = 1) -> bool:
+        """Take tokens; False, and none is taken, when there are too few."""
+        if self._filled_at is not None:
+            self.tokens = min(self.size, self.tokens + (now - self._filled_at) * self.rate)
+        self._filled_at = now
+        if self.tokens < tokens:
+            return False
+        self.tokens -= tokens
+        return True
+
+    def give(self, tokens: float) -> None:
+        """Put tokens back, up to the size."""
+        self.tokens = min(self.size, self.tokens + tokens)
+
+
+_UPDATES_PER_FRAME: Final = 4
+"""Window updates that one DATA frame of ours may honestly cause: stream and connection, at its start and its end."""
+_SHORTEST_TIMEOUT: Final = 0.005
+"""Seconds. A shorter timeout does not excuse a reset: a flood could attach one to each request."""
+_LONGEST_LAG: Final = 2.0
+"""Seconds for which requests may wait unread in the socket of an overloaded server, their resets behind them."""
+
+
+class FloodGuard:
+    """Counts what one peer does; each method raises :class:`RemoteProtocolError` when a limit is passed.
+
+    ``answered``: headers or data were sent since the last PING. ``strikes`` judges the pings too, where there is one.
+    ``overloaded``: the latest unanswered call that the peer cancelled was one that it had waited for.
+    """
+
+    __slots__ = (
+        "_control",
+        "_due_updates",
+        "_empty_run",
+        "_lag",
+        "_resets",
+        "_strikes",
+        "_updates",
+        "answered",
+        "limits",
+        "now",
+        "overloaded",
+        "useful",
+    )
+
+    def __init__(self, limits: FloodLimits, strikes: PingStrikes | None = None) -> None:
+        self.limits = limits
+        self.answered = False
+        self._strikes = strikes
+        self.now = 0.0
+        self.useful = 0
+        self.overloaded = False
+        self._lag = TokenBucket(_LONGEST_LAG, 1.0)
+        self._lag.tokens = 0.0
+        self._resets = TokenBucket(limits.resets, limits.resets_per_second)
+        self._control = TokenBucket(limits.control, limits.control_per_second)
+        self._updates = TokenBucket(limits.control, limits.control_per_second)
+        self._due_updates = 0
+        self._empty_run = 0
+
+    def reset(self) -> None:
+        """Count a RST_STREAM that the peer sent or provoked."""
+        if not self._resets.take(self.now):
+            raise _calm(f"more than {self.limits.resets} streams were reset (FloodLimits.resets)")
+
+    def call_cancelled(self, opened_at: float, timeout: float | None, stream_limit: int) -> None:
+        """Count the peer's reset of an unanswered call, unless the peer has waited for the call."""
+        grace, age = self.limits.reset_grace, self.now - opened_at
+        waited = age >= grace
+        if not waited and timeout is not None and timeout >= _SHORTEST_TIMEOUT:
+            # The client's timer started before the request was read, hence the half. A server that lags may even read a
+            # request together with its reset. Then the time must add up: no more than ``stream_limit`` calls can have
+            # waited for their deadlines concurrently.
+            waited = age >= timeout / 2 or self._lag.take(self.now, max(timeout, grace) / stream_limit)
+        self.overloaded = waited
+        if not waited:
+            self.reset()
+
+    def call_opened(self) -> None:
+        """Allow the headers and trailers that may come for a call of ours after we have given it up."""
+        self.useful += 2
+
+    def call_completed(self) -> None:
+        """Allow one more reset for a call that was answered: who uses the answers may also abandon some."""
+        self._resets.give(1)
+        self.answered = True
+
+    def call_unserved(self) -> None:
+        """Allow what may come for a call that was answered from its headers alone, before the answer has left.
+
+        It has cost no more than those: should its client reset it on the way, that is no flood, nor is the window that
+        some clients open with each call.
+        """
+        self.call_completed()
+        self.data_sent(1)
+
+    def control(self) -> None:
+        """Count a frame that does no work for any call."""
+        if not self._control.take(self.now):
+            raise _calm(f"more than {self.limits.control} control frames (FloodLimits.control)")
+
+    def rider(self) -> None:
+        """Count a frame that honest peers send along with useful ones, unless as many of those came before it.
+
+        That is a PING (bandwidth probes ride on data), or a RST_STREAM for a call that was answered before it came.
+        """
+        # The credit is bounded too, or an hour of honest calls would pay for a flood.
+        if self.useful:
+            self.useful = min(self.useful, self.limits.control) - 1
+        else:
+            self.control()
+
+    def ping(self, *, calls: bool) -> None:
+        """Count a PING; ``calls`` tells whether the peer has calls open."""
+        if self._strikes is not None:
+            self._strikes.ping(self.now, calls=calls, answered=self.answered)
+            self.answered = False
+        self.rider()
+
+    def window_update(self) -> None:
+        """Count a WINDOW_UPDATE that no DATA of ours explains."""
+        # A slow reader sends its updates late and all at once, and a client that reads in small
+        # pieces sends many: what our own frames explain is free. A WINDOW_UPDATE for nothing is as
+        # cheap to send as a PING, and as dear to take.
+        if self._due_updates:
+            self._due_updates -= 1
+        elif not self._updates.take(self.now):
+            raise _calm(f"more than {self.limits.control} window updates for nothing (FloodLimits.control)")
+
+    def data_sent(self, frames: int) -> None:
+        """Allow the window updates that our own DATA frames will cause, however late and many at once they come."""
+        self._due_updates += frames * _UPDATES_PER_FRAME
+        self.answered = True
+
+    def data(self, size: int) -> None:
+        """Count a DATA frame of ``size`` bytes of payload."""
+        if size:
+            self.useful += 1
+            self._empty_run = 0
+        else:
+            self._empty_run += 1
+            if self._empty_run > self.limits.empty:
+                raise _calm(f"more than {self.limits.empty} empty DATA frames in a row (FloodLimits.empty)")
+
+
+def _calm(what: str) -> RemoteProtocolError:
+    return RemoteProtocolError(f"flood: {what}", ErrorCodes.ENHANCE_YOUR_CALM)

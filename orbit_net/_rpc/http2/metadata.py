@@ -1,0 +1,145 @@
+"""Metadata and the status message as they stand in header fields.
+
+Source: PROTOCOL-HTTP2, "Custom-Metadata" and "Status-Message"; strict where a lenient reader would hide an error:
+base64 is checked, comma-joined binary values are split, and what a user gives is validated before anything is sent.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from binascii import Error as Base64Error
+from binascii import a2b_base64
+from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
+from typing import Any, Final, NoReturn
+
+from multidict import MultiDict
+
+from orbit_net.errors import MetadataError
+
+MetadataValue = str | bytes
+MetadataLike = Mapping[str, MetadataValue] | Collection[tuple[str, MetadataValue]]
+"""What users give: ``str`` values, or ``bytes`` under keys that end in ``-bin``; a key may occur more than once."""
+
+Metadata = MultiDict[MetadataValue]
+"""What users get: a multi-dict with the same rule for values."""
+
+_KEY = re.compile(r"[0-9a-z_.\-]+").fullmatch
+_FORBIDDEN: Final = frozenset({"connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"})
+"""What makes a message malformed (RFC 9113 §8.2.2): the peer would end the call, or worse, for it."""
+_RESERVED: Final = frozenset({"te", "content-type", "content-length", "user-agent", "host"})
+"""What the protocol says itself; a content-length that does not match makes a message malformed too (§8.1.1)."""
+_OURS_TO_SAY: Final = frozenset({"grpc-retry-pushback-ms"})
+"""Reserved names that applications set: a server says when it may be tried again (gRFC A6, "Pushback")."""
+_SECRET = re.compile(r"auth|cookie|credential|jwt|key|pass|secret|session|signature|token").search
+"""Keys whose values are shown in no text of ours."""
+_NOT_METADATA: Final = frozenset(name.encode() for name in _RESERVED | _FORBIDDEN)
+_UNSAFE = re.compile(rb"\A |[^ -$&-~]| \Z")
+"""Blanks at the ends too: with them a field is malformed (RFC 9113 §8.2.1), and what is on the way may cut them off."""
+_ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
+
+
+def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
+    """Return header fields for ``metadata``.
+
+    Raises :class:`MetadataError` that names the pair when a key or a value cannot be sent; nothing was sent then.
+    """
+    pairs: Iterable[tuple[str, MetadataValue]] = metadata.items() if isinstance(metadata, Mapping) else metadata
+    try:
+        return [_encode_pair(key, value) for key, value in pairs]
+    except MetadataError:
+        raise
+    except (TypeError, ValueError):  # not shown: it may hold a password
+        text = f"metadata is a mapping, or pairs of a key and a value, and not this {type(metadata).__name__}"
+        raise MetadataError(text) from None
+
+
+def _encode_pair(key: Any, value: Any) -> tuple[bytes, bytes]:
+    name = _encode_key(key) if isinstance(key, str) else _refuse_key(key)
+    if name[-4:] == b"-bin":
+        if not isinstance(value, (bytes, bytearray)):
+            raise MetadataError(f"metadata {key!r}: a key that ends in -bin takes bytes, not {type(value).__name__}")
+        return name, encode_binary(bytes(value))
+    if not isinstance(value, str):
+        raise MetadataError(f"metadata {key!r}: the value must be a str, not {type(value).__name__}")
+    if not (value.isascii() and value.isprintable()):
+        shown = "the value" if _SECRET(key) else f"the value {value!r}"
+        raise MetadataError(f"metadata {key!r}: {shown} has a character outside printable ASCII")
+    # A value that begins or ends with a blank makes the whole request malformed (RFC 9113 §8.2.1).
+    return name, value.strip(" ").encode()
+
+
+@lru_cache(maxsize=1_024)  # a program has few keys, and sends them with each call
+def _encode_key(key: str) -> bytes:
+    if _KEY(key) is None:
+        _refuse_key(key)
+    if (key.startswith("grpc-") and key not in _OURS_TO_SAY) or key in _RESERVED:
+        raise MetadataError(f"metadata key {key!r} is reserved for the protocol")
+    if key in _FORBIDDEN:
+        raise MetadataError(f"metadata key {key!r} belongs to a connection of HTTP/1 and is forbidden in HTTP/2")
+    return key.encode()
+
+
+def _refuse_key(key: Any) -> NoReturn:
+    raise MetadataError(f"metadata key {key!r}: only the characters 0-9 a-z _ - . are allowed")
+
+
+def decode_metadata(fields: Iterable[tuple[bytes, bytes]]) -> Metadata:
+    """Return the metadata among header ``fields``; raises :class:`ValueError` for broken base64.
+
+    A key or a text value that HTTP allows and gRPC does not is dropped, and the call goes on. So the result can always
+    be passed to :func:`encode_metadata`.
+    """
+    pairs: list[tuple[str, MetadataValue]] = []
+    for name, value in fields:
+        key = _decode_key(name)
+        if key is None:
+            continue
+        if name[-4:] == b"-bin":
+            # Fields of one name may be joined by commas on the way (RFC 9110 §5.3), and base64 has none (gRPC over
+            # HTTP/2, "Custom metadata"). Text may have commas of its own, and is left whole.
+            pairs += [(key, decode_binary(part)) for part in value.split(b",")]
+        elif value.isascii() and (text := value.decode()).isprintable():
+            pairs.append((key, text.strip(" ")))
+    return MultiDict(pairs)
+
+
+def _decode_key(name: bytes) -> str | None:
+    """Return the metadata key of a header field; None for the protocol's own fields and for invalid keys."""
+    if name in _NOT_METADATA or name[:5] == b"grpc-":
+        return None
+    key = name.decode("latin-1")
+    return key if _KEY(key) else None
+
+
+def check_binary(fields: Iterable[tuple[bytes, bytes]]) -> None:
+    """Raise :class:`ValueError` if :func:`decode_metadata` would, without looking at anything else."""
+    binary = [field for field in fields if field[0][-4:] == b"-bin"]
+    if binary:
+        decode_metadata(binary)
+
+
+def encode_binary(value: bytes) -> bytes:
+    """Return unpadded base64."""
+    return b64encode(value).rstrip(b"=")
+
+
+def decode_binary(value: bytes) -> bytes:
+    """Return the bytes of padded or unpadded base64; raises :class:`ValueError` for anything else."""
+    # "Implementations MUST accept padded and un-padded values" (gRPC over HTTP/2); the sender's choice says nothing.
+    bare = value.strip(b" ")
+    try:
+        return a2b_base64(bare + b"=" * (-len(bare) % 4), strict_mode=True)
+    except Base64Error as error:
+        raise ValueError(f"binary metadata {value[:32]!r} is not base64: {error}") from None
+
+
+def encode_message(message: str) -> bytes:
+    """Percent-encode a status message: UTF-8, all but space…~ escaped, and ``%`` and blanks at the ends too."""
+    return _UNSAFE.sub(lambda match: b"%%%02X" % match[0][0], message.encode("utf-8", "replace"))
+
+
+def decode_message(value: bytes) -> str:
+    """Undo :func:`encode_message`; broken escapes and broken UTF-8 are kept as readable text, never an error."""
+    return _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), value).decode("utf-8", "replace")

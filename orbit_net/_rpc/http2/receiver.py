@@ -1,0 +1,406 @@
+"""What the frames of the peer mean: the receiving half of :class:`orbit_net._rpc.http2.Connection`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from grpclib.const import Status
+from h2.errors import ErrorCodes
+
+from orbit_net._rpc.http2.deframer import MessageError
+from orbit_net._rpc.http2.events import (
+    Event,
+    HeadersReceived,
+    LateTrailers,
+    MessagesReceived,
+    StreamEnded,
+    StreamFailed,
+    TrailersReceived,
+)
+from orbit_net._rpc.http2.foreign import ForeignBody, is_grpc
+from orbit_net._rpc.http2.frames import END_STREAM, MAX_STREAM_ID, PADDED, reset_frame
+from orbit_net._rpc.http2.grammar import Input, Phase
+from orbit_net.errors import RemoteProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._rpc.http2.hpack import HeaderBlock, HeaderDecoder
+    from orbit_net._rpc.http2.state import ConnectionState
+    from orbit_net._rpc.http2.stream import Stream
+
+
+_ENDING = 2
+"""How many times the limit of streams may be alive, those included that the client has reset and whose handlers are
+still ending: a client that cancels and calls again at once is honest, one that does nothing else runs into this.
+"""
+
+_GAPS = 64
+"""Gaps in the ids of a client that are remembered: an honest one leaves none, or one at the start."""
+
+
+class Receiver:
+    """Turns frames into events and into changes of the connection's state.
+
+    A rule broken on one stream resets that stream; anything else raises :class:`RemoteProtocolError`, which ends the
+    connection (RFC 9113 §5.4).
+    """
+
+    __slots__ = ("_decoder", "_flow", "_grammar", "_guard", "_skipped", "_state", "_streams", "_window", "events")
+
+    def __init__(self, state: ConnectionState, decoder: HeaderDecoder) -> None:
+        self._state = state
+        self._decoder = decoder
+        self._streams = state.streams
+        self._guard = state.guard
+        self._grammar = state.receive_grammar
+        self._flow = state.flow_control
+        self._window = state.window
+        self._skipped: Sequence[tuple[int, int]] = ()
+        self.events: list[Event] = []
+
+    # --- DATA ------------------------------------------------------------------------------------
+
+    def data(self, stream_id: int, flags: int, charge: int, data: bytes, start: int, end: int) -> None:
+        """Take DATA, or a part of it: ``charge`` flow-controlled bytes, of which ``data[start:end]`` is here."""
+        # The connection's window is charged first and whatever becomes of the frame: the peer has counted it when it
+        # sent it (RFC 9113 §6.9), also on a stream that is gone here. From now on each branch either counts the bytes
+        # as unread by a stream, or drops them, which gives them back; a branch that did neither would close the
+        # connection's window for good, a frame at a time.
+        size = end - start
+        if not self._window.charge(charge):
+            raise RemoteProtocolError("more DATA than the connection's window", ErrorCodes.FLOW_CONTROL_ERROR)
+        stream = self._streams.get(stream_id)
+        payload = size if flags & PADDED else charge or size
+        # An empty DATA frame costs its sender nothing and us a turn (CVE-2019-9518). One that ends an open stream is
+        # honest: that is how a client ends a request.
+        if payload or not flags & END_STREAM:
+            self._guard.data(payload)
+        elif stream is None or stream.receive_phase is Phase.DONE:
+            self._guard.rider()  # a half-close that crossed our answer; each open stream may have its own
+        if stream is None or stream.deaf:
+            self._data_for_nobody(stream, stream_id, flags, charge)
+            return
+        # Only the stream is at fault here, so only it is reset (§6.9.1); the
+        # connection's window was charged in good order.
+        if not stream.receive_window.charge(charge):
+            self._flow.drop(charge)
+            self.break_stream(stream, ErrorCodes.FLOW_CONTROL_ERROR, "more DATA than the stream's window")
+            return
+        ends = flags & END_STREAM
+        step = self._grammar.get((stream.receive_phase, Input.DATA_END if ends else Input.DATA))
+        if step is None:
+            self._flow.drop(charge)
+            self.break_stream(stream, _misplaced(stream), "DATA where none may be")
+            return
+        if stream.content_left is not None and not self._within_content(stream, size, ends=ends != 0):
+            self._flow.drop(charge)
+            return
+        stream.receive_phase = step
+        stream.unread += charge
+        # No application ever takes padding, so its credit goes back at once (§6.9.1 counts it).
+        if flags & PADDED:
+            self._flow.take(stream, charge - size)
+        else:
+            stream.ahead += charge - size
+        readable = not size or self._messages(stream, data, start, end)
+        # Somebody waits for a message, and what has come may have told its size: one that is larger than the window
+        # would never be complete, because credit goes back only with whole messages.
+        if stream.wanted:
+            self._flow.lend(stream)
+        if ends and readable:
+            self._ended(stream)
+        elif ends:
+            self._half_closed(stream)
+        # Unread streams may have used up the connection's window, and another's reader would wait for ever.
+        if self._window.available < self._flow.dry:
+            self._flow.relieve()
+
+    def _within_content(self, stream: Stream, size: int, *, ends: bool) -> bool:
+        """Hold the peer to its content-length (RFC 9113 §8.1.1); False when it broke its word."""
+        assert stream.content_left is not None
+        stream.content_left -= size
+        if stream.content_left < 0 or (ends and stream.content_left):
+            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, "the content-length does not match the content")
+            return False
+        return True
+
+    def _messages(self, stream: Stream, data: bytes, start: int, end: int) -> bool:
+        """Report the messages that a payload completes; False when no more can be read from this stream."""
+        events = self.events
+        last = events[-1] if events else None
+        # One event for a run of messages on a stream, however many frames brought them in
+        # this read: a waiting task is woken once.
+        if type(last) is MessagesReceived and last.stream_id == stream.id:
+            messages, new = last.messages, None
+        else:
+            messages = []
+            new = MessagesReceived(stream.id, messages)
+        deframer = stream.deframer
+        stream.bodiless = None
+        try:
+            deframer.feed(data, start, end, messages)
+        except MessageError as error:
+            self._add(new)
+            self._stop_reading(stream)
+            state = self._state
+            reason = error.explain(deframer.limit, state.settings.max_message, client=state.client)
+            events.append(StreamFailed(stream.id, error.status, reason))
+            return False
+        self._add(new)
+        if messages:
+            stream.wanted = False
+        return True
+
+    def _add(self, event: MessagesReceived | None) -> None:
+        if event is not None and event.messages:
+            self.events.append(event)
+
+    def _stop_reading(self, stream: Stream) -> None:
+        """Drop whatever else comes; what is counted as unread beyond whole messages is returned with the release."""
+        stream.deaf = True
+
+    def _ended(self, stream: Stream) -> None:
+        if type(stream.deframer) is ForeignBody:
+            self._foreign_end(stream, stream.deframer, None)
+        elif not stream.deframer.between_messages:
+            self._stop_reading(stream)
+            reason = "the stream ended in the middle of a message"
+            self.events.append(StreamFailed(stream.id, Status.INTERNAL, reason))
+        elif (headers := stream.bodiless) is not None and headers.get(b"grpc-status") is not None:
+            # A trailers-only response whose END_STREAM came in an empty DATA frame, as some proxies forward it.
+            self.events.append(TrailersReceived(stream.id, headers))
+            self._state.counters.refused += not headers.ok
+        else:
+            self.events.append(StreamEnded(stream.id))
+        self._half_closed(stream)
+
+    def _foreign_end(self, stream: Stream, body: ForeignBody, trailers: HeaderBlock | None) -> None:
+        try:
+            block = body.finish(trailers)
+        except MessageError as error:
+            self._stop_reading(stream)
+            self.events.append(StreamFailed(stream.id, error.status, error.reason))
+        else:
+            self.events.append(TrailersReceived(stream.id, block))
+            self._state.counters.refused += 1
+
+    def _half_closed(self, stream: Stream) -> None:
+        if stream.closed:
+            self._state.close(stream)
+
+    def _data_for_nobody(self, stream: Stream | None, stream_id: int, flags: int, charge: int) -> None:
+        if stream is None:
+            self.check_not_idle(stream_id, "DATA")
+        self._flow.drop(charge)
+        if stream is not None and flags & END_STREAM and stream.receive_phase is not Phase.DONE:
+            stream.receive_phase = Phase.DONE
+            self._half_closed(stream)
+
+    # --- HEADERS ---------------------------------------------------------------------------------
+
+    def headers(self, stream_id: int, block: bytes, ends: bool) -> None:
+        """Take a header block. It is decoded even when nobody wants it: the table must stay in step."""
+        # RFC 9113 §4.3: a block on a stream that was reset, refused or is above
+        # the last GOAWAY still changes the table.
+        decoded = self._decoder.decode(block)
+        stream = self._streams.get(stream_id)
+        if stream is None:
+            self._headers_without_stream(stream_id, decoded, ends)
+            return
+        # Trailers of a request that was answered early, or a response to a call that was given up: both were sent
+        # before the peer knew, and are counted against what it did of use.
+        if stream.deaf:
+            self._guard.rider()
+            if ends and stream.receive_phase is not Phase.DONE:
+                stream.receive_phase = Phase.DONE
+                self._half_closed(stream)
+            return
+        self._guard.useful += 1
+        if self._state.client:
+            self._response(stream, decoded, ends)
+        else:
+            self._request_trailers(stream, decoded, ends)
+
+    def _headers_without_stream(self, stream_id: int, block: HeaderBlock, ends: bool) -> None:
+        state = self._state
+        if state.client:
+            self.check_not_idle(stream_id, "HEADERS")
+            self._guard.rider()  # late answers to calls that we reset
+            if ends and stream_id in state.awaited:
+                state.awaited.discard(stream_id)
+                self.events.append(LateTrailers(stream_id, block))
+            return
+        # RFC 9113 §5.1.1: a client's streams have odd ids that only rise.
+        if not stream_id & 1:
+            raise RemoteProtocolError(f"a client may not open stream {stream_id}")
+        highest = state.highest_peer_stream_id
+        if stream_id <= highest:
+            if any(first <= stream_id < end for first, end in self._skipped):
+                raise RemoteProtocolError(f"HEADERS on stream {stream_id}, which the client had passed over")
+            self._guard.rider()  # trailers of a request that we answered early
+            return
+        if stream_id > highest + 2:
+            self._skipped = (*self._skipped[1 - _GAPS :], (highest + 1, stream_id))  # closed unopened (§5.1.1)
+        self._guard.useful += 1
+        state.highest_peer_stream_id = stream_id
+        if state.goaway_sent is not None and state.goaway_sent != MAX_STREAM_ID:
+            self._guard.reset()
+            return  # RFC 9113 §6.8: streams above the announced id are ignored
+        state.last_peer_stream_id = stream_id
+        limit = state.stream_limit
+        # RFC 9113 §5.1.2. REFUSED_STREAM says that nothing was done (§8.7), so the client may send the call again at
+        # once. It is counted as a reset: a client that knows our limit has no reason to pass it, but the SETTINGS may
+        # still be under way. It is not counted where the client keeps the limit and our handlers are slow to end.
+        if state.open_streams >= limit or len(self._streams) >= _ENDING * limit:
+            if state.open_streams >= limit or not self._guard.overloaded:
+                self._guard.reset()
+            state.outbox.control(reset_frame(stream_id, ErrorCodes.REFUSED_STREAM))
+            return
+        self._request(state.add_stream(stream_id), block, ends)
+
+    def _request(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+        fault = block.fault or _request_fault(block)
+        if fault is None and ends and block.content_length:
+            fault = "a content-length without content"
+        if fault is not None:
+            stream.released = True
+            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault, report=False)
+            return
+        stream.opened_at = self._guard.now
+        stream.timeout = block.timeout
+        stream.content_left = block.content_length
+        stream.receive_phase = Phase.DONE if ends else Phase.OPEN
+        if block.encoding is not None:
+            stream.deframer.compression_allowed = True
+        self.events.append(HeadersReceived(stream.id, block))
+        if ends:
+            self.events.append(StreamEnded(stream.id))
+
+    def _request_trailers(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+        step = self._grammar.get((stream.receive_phase, Input.HEADERS_END if ends else Input.HEADERS))
+        if step is None:
+            self.break_stream(stream, _misplaced(stream), "HEADERS where none may be")
+            return
+        if stream.content_left is not None and not self._within_content(stream, 0, ends=True):
+            return
+        if block.fault is not None or block.pseudo:
+            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, block.fault or "pseudo headers in trailers")
+            return
+        if self._is_too_large(stream, block):
+            return
+        stream.receive_phase = step
+        self._ended(stream)
+
+    def _response(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
+        informational = not ends and block.pseudo.get(b":status", b"")[:1] == b"1"
+        kind = Input.HEADERS_END if ends else Input.INFORMATIONAL if informational else Input.HEADERS
+        # RFC 9113 §8.1: any number of 1xx lists, the response's own, and one list with END_STREAM for the trailers. A
+        # 1xx list with END_STREAM is malformed, and counts as the response here so that it is told so below.
+        first = stream.receive_phase is Phase.START
+        step = self._grammar.get((stream.receive_phase, kind))
+        if step is None:
+            self.break_stream(stream, _misplaced(stream), "HEADERS where none may be")
+            return
+        fault = block.fault or _response_fault(block, first=first, ends=ends)
+        if fault is not None:
+            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault)
+            return
+        if self._is_too_large(stream, block):
+            return
+        if kind is Input.INFORMATIONAL:
+            self._guard.control()
+            return
+        if first:
+            stream.content_left = block.content_length
+        if ends and stream.content_left is not None and not self._within_content(stream, 0, ends=True):
+            return
+        stream.receive_phase = step
+        if not ends:
+            if not is_grpc(block.get(b"content-type")):
+                # Not reported: these are nobody's response headers, and what follows is no message.
+                stream.deframer = ForeignBody(block)
+                return
+            if block.encoding is not None:
+                stream.deframer.compression_allowed = True
+            stream.bodiless = block
+            self.events.append(HeadersReceived(stream.id, block))
+            return
+        if type(stream.deframer) is ForeignBody:
+            self._foreign_end(stream, stream.deframer, block)
+        elif not stream.deframer.between_messages:
+            self._stop_reading(stream)
+            text = "the response ended in the middle of a message"
+            self.events.append(StreamFailed(stream.id, Status.INTERNAL, text))
+        else:
+            self.events.append(TrailersReceived(stream.id, block))
+            if not block.ok:
+                self._state.counters.refused += 1
+        self._half_closed(stream)
+
+    def _is_too_large(self, stream: Stream, block: HeaderBlock) -> bool:
+        """End a stream whose header list is above our limit; a request's first list is refused by who answers it."""
+        limit = self._state.settings.max_header_list
+        if block.size <= limit:
+            return False
+        text = f"{block.size} bytes of headers are more than the limit of {limit} (max_header_list)"
+        code = ErrorCodes.CANCEL if self._state.client else ErrorCodes.ENHANCE_YOUR_CALM
+        self.break_stream(stream, code, text, status=Status.RESOURCE_EXHAUSTED)
+        return True
+
+    # --- errors, for the control frames too ------------------------------------------------------
+
+    def check_not_idle(self, stream_id: int, what: str) -> None:
+        """Refuse frames for streams that were never opened, by either side (RFC 9113 §5.1)."""
+        state = self._state
+        ours = state.client
+        known = state.next_stream_id - 2 if ours else state.highest_peer_stream_id
+        if not stream_id or not stream_id & 1 or stream_id > known:
+            raise RemoteProtocolError(f"{what} on stream {stream_id}, which was never opened")
+
+    def break_stream(
+        self,
+        stream: Stream,
+        error_code: int,
+        reason: str,
+        *,
+        status: Status = Status.INTERNAL,
+        report: bool = True,
+    ) -> None:
+        """End one stream for an error of the peer on it.
+
+        That is abuse only of a server (CVE-2025-8671), or again and again: each call of ours may fail once.
+        """
+        if stream.closed or not self._state.client:
+            self._guard.reset()
+        if report and not (stream.closed or stream.deaf):
+            self.events.append(StreamFailed(stream.id, status, reason, reset=True))
+        self._state.outbox.control(reset_frame(stream.id, error_code))
+        self._state.abandon(stream)
+
+
+def _misplaced(stream: Stream) -> ErrorCodes:
+    """Return the error for a frame out of order: after the end of the peer's direction (§5.1), or before it (§8.1)."""
+    return ErrorCodes.STREAM_CLOSED if stream.receive_phase is Phase.DONE else ErrorCodes.PROTOCOL_ERROR
+
+
+def _request_fault(block: HeaderBlock) -> str | None:
+    """Say what makes a request malformed (RFC 9113 §8.3.1)."""
+    pseudo = block.pseudo
+    for name in (b":method", b":scheme", b":path"):
+        if not pseudo.get(name):
+            return f"a request without {name.decode()}"
+    unknown = pseudo.keys() - {b":method", b":scheme", b":path", b":authority"}
+    return f"an unknown pseudo header {min(unknown)!r}" if unknown else None
+
+
+def _response_fault(block: HeaderBlock, *, first: bool, ends: bool) -> str | None:
+    """Say what makes a response or its trailers malformed (RFC 9113 §8.1, §8.3.2)."""
+    if not first:
+        return "pseudo headers in trailers" if block.pseudo else None
+    if block.pseudo.keys() != {b":status"}:
+        return "a response without :status, or with another pseudo header"
+    status = block.pseudo[b":status"]
+    if ends and status[:1] == b"1":
+        return "an informational response that ends the stream"
+    return None if len(status) == 3 and status.isdigit() else f":status is {status!r}"

@@ -1,0 +1,151 @@
+"""The SETTINGS of both sides (RFC 9113 §6.5), validated by ``h2.settings``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from h2.errors import ErrorCodes
+from h2.exceptions import InvalidSettingsValueError
+from h2.settings import SettingCodes, Settings
+
+from orbit_net._base.validation import whole
+from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, DEFAULT_WINDOW, MAX_WINDOW
+from orbit_net._rpc.http2.hpack import MAX_TABLE_SIZE
+from orbit_net.errors import RemoteProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+_SETTING = Struct(">HI")
+_KNOWN: Final = frozenset(code.value for code in SettingCodes)
+_KEPT: Final = {
+    SettingCodes.HEADER_TABLE_SIZE.value: "header_table_size",
+    SettingCodes.INITIAL_WINDOW_SIZE.value: "initial_window",
+    SettingCodes.MAX_CONCURRENT_STREAMS.value: "max_concurrent_streams",
+    SettingCodes.MAX_FRAME_SIZE.value: "max_frame_size",
+    SettingCodes.MAX_HEADER_LIST_SIZE.value: "max_header_list",
+}
+_DEFAULT_TABLE_SIZE: Final = 4_096
+_UNLIMITED: Final = 2**32 - 1
+_HEADER_BOUND: Final = 131_072
+"""Bytes up to which a header list is decoded in any case: accidents with metadata come to tens of KiB."""
+
+
+@dataclass(frozen=True, slots=True)
+class WireSettings:
+    """What one end of a connection allows the other; sizes in bytes.
+
+    The windows bound what a peer can make us hold: a stream may have ``stream_window`` unread bytes, all streams
+    together ``connection_window``. 64 KiB, the protocol's default, would cost a round trip for every large message;
+    these two hold a fast peer on a long line and still only a few MiB for each connection.
+    ``max_concurrent_streams`` of 100 is what clients assume before they know (gRPC over HTTP/2). ``max_frame_size``
+    is more than the protocol's 16 KiB, for each frame of a large message costs both ends as much as a small
+    message. ``send_high_water`` is when a sender begins to wait, for 64 KiB keep any socket busy;
+    ``connection_high_water`` is what the replies of all streams may hold together before their handlers wait
+    (CVE-2019-9517).
+    """
+
+    stream_window: int = 262_144
+    connection_window: int = 4_194_304
+    max_concurrent_streams: int = 100
+    max_frame_size: int = 262_144
+    max_header_list: int = 16_384
+    max_message: int = 4_194_304
+    send_high_water: int = 65_536
+    connection_high_water: int = 4_194_304
+
+    def __post_init__(self) -> None:
+        # With less, a window could be used up by half of a message's prefix, which nobody can take and give back.
+        _check("stream_window", self.stream_window, 64, MAX_WINDOW)
+        _check("connection_window", self.connection_window, DEFAULT_WINDOW, MAX_WINDOW)
+        _check("max_concurrent_streams", self.max_concurrent_streams, 1, _UNLIMITED)
+        _check("max_frame_size", self.max_frame_size, DEFAULT_MAX_FRAME_SIZE, 2**24 - 1)
+        _check("max_header_list", self.max_header_list, 1_024, _UNLIMITED)
+        _check("max_message", self.max_message, 0, _UNLIMITED)
+        _check("send_high_water", self.send_high_water, 1, _UNLIMITED)
+        _check("connection_high_water", self.connection_high_water, 1, _UNLIMITED)
+
+    @property
+    def max_header_block(self) -> int:
+        """The size at which a header list ends the connection, as it came and as it is decoded to.
+
+        Up to here a list above ``max_header_list`` ends its own stream only: it is decoded and dropped, lest the HPACK
+        table gets out of step.
+        """
+        return max(_HEADER_BOUND, 2 * self.max_header_list)
+
+    def pairs(self, *, client: bool) -> list[tuple[int, int]]:
+        """Return what the first SETTINGS frame says; a client also refuses pushes."""
+        common = [
+            (SettingCodes.HEADER_TABLE_SIZE.value, MAX_TABLE_SIZE),
+            (SettingCodes.INITIAL_WINDOW_SIZE.value, self.stream_window),
+            (SettingCodes.MAX_FRAME_SIZE.value, self.max_frame_size),
+            (SettingCodes.MAX_HEADER_LIST_SIZE.value, self.max_header_list),
+        ]
+        if client:
+            return [*common, (SettingCodes.ENABLE_PUSH.value, 0)]
+        return [*common, (SettingCodes.MAX_CONCURRENT_STREAMS.value, self.max_concurrent_streams)]
+
+
+class PeerSettings:
+    """What the peer allows us; the protocol's defaults until its SETTINGS arrive.
+
+    In bytes: ``header_table_size`` is the largest dynamic table of its decoder, ``initial_window`` the window of each
+    new stream, ``max_frame_size`` the largest payload of a frame, ``max_header_list`` the largest header list that
+    it says it accepts, or None. ``max_concurrent_streams`` is 100 until then, as clients of gRPC assume.
+    """
+
+    __slots__ = (
+        "_client",
+        "header_table_size",
+        "initial_window",
+        "max_concurrent_streams",
+        "max_frame_size",
+        "max_header_list",
+        "received",
+    )
+
+    def __init__(self, *, peer_is_client: bool) -> None:
+        self._client = peer_is_client
+        self.header_table_size = _DEFAULT_TABLE_SIZE
+        self.initial_window = DEFAULT_WINDOW
+        self.max_concurrent_streams = 100
+        self.max_frame_size = DEFAULT_MAX_FRAME_SIZE
+        self.max_header_list: int | None = None
+        self.received = False
+
+    def apply(self, pairs: Iterable[tuple[int, int]]) -> None:
+        """Take over one SETTINGS frame; raises :class:`RemoteProtocolError` for a value out of range."""
+        # h2 judges the values and does not keep them: its object takes 5 kB, and a look-up a microsecond.
+        judge = Settings(client=self._client)
+        first, self.received = not self.received, True
+        for identifier, value in pairs:
+            if identifier not in _KNOWN:
+                continue  # RFC 9113 §6.5.2: unknown settings are ignored
+            # RFC 9113 §8.4: servers push and clients do not; a server that says that it would take pushes is confused.
+            if identifier == SettingCodes.ENABLE_PUSH and value and not self._client:
+                raise RemoteProtocolError("setting: a server enables push")
+            try:
+                judge[SettingCodes(identifier)] = value
+            except InvalidSettingsValueError as error:
+                raise RemoteProtocolError(f"setting: {error}", ErrorCodes(error.error_code)) from error
+            # One at a time: a frame may name a setting twice, and the last counts.
+            if identifier in _KEPT:
+                setattr(self, _KEPT[identifier], value)
+                first = first and identifier != SettingCodes.MAX_CONCURRENT_STREAMS
+        if first:
+            self.max_concurrent_streams = _UNLIMITED
+
+
+def parse_settings(data: bytes, start: int, end: int) -> list[tuple[int, int]]:
+    """Return the pairs of a SETTINGS payload, in order."""
+    if (end - start) % 6:
+        raise RemoteProtocolError(f"SETTINGS of {end - start} bytes, not a multiple of 6", ErrorCodes.FRAME_SIZE_ERROR)
+    return [_SETTING.unpack_from(data, position) for position in range(start, end, 6)]
+
+
+def _check(name: str, value: int, low: int, high: int) -> None:
+    whole(f"WireSettings.{name}", value, low, high)

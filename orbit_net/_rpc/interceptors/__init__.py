@@ -1,0 +1,1 @@
+"""The bundled interceptors: authentication, deadlines, concurrency limits and call logging."""

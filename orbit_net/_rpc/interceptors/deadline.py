@@ -1,0 +1,49 @@
+"""A deadline for calls that come without one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from grpclib.metadata import Deadline
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import duration
+from orbit_net._rpc.interceptor import Call
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+    from datetime import timedelta
+
+
+AnyCall = TypeVar("AnyCall", bound=Call)
+
+
+@set_module("orbit_net.interceptors")
+class DefaultDeadline:
+    """Gives each call ``timeout`` (seconds or a timedelta), unless it has a deadline; for channels and for servers.
+
+    ``methods`` says otherwise for some paths (``/package.Service/Method``): another time, or None for no deadline,
+    which long-lived streams need. On a server it bounds the handlers of clients that set no deadline.
+    """
+
+    def __init__(
+        self, timeout: float | timedelta | None, *, methods: Mapping[str, float | timedelta | None] | None = None
+    ) -> None:
+        self._timeout = _checked("timeout", timeout)
+        self._methods = {path: _checked(f"methods[{path!r}]", given) for path, given in (methods or {}).items()}
+
+    async def __call__(self, call: AnyCall, proceed: Callable[[AnyCall], Awaitable[None]], /) -> None:
+        """Set the deadline before the call goes on."""
+        # A deadline that is there says more than a default: it may be the rest of one that a caller further up has set.
+        if call.deadline is None:
+            timeout = self._methods.get(call.method, self._timeout)
+            if timeout is not None:
+                call.deadline = Deadline.from_timeout(timeout)
+        await proceed(call)
+
+    def __repr__(self) -> str:
+        return f"<DefaultDeadline {self._timeout} s, {len(self._methods)} methods of their own>"
+
+
+def _checked(name: str, given: float | timedelta | None) -> float | None:
+    return None if given is None else duration(f"DefaultDeadline.{name}", given, endless=True, optional=True)

@@ -1,0 +1,112 @@
+"""Lifespan adapters for web frameworks. Public as :mod:`orbit_net.frameworks`."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import anyio
+
+from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.validation import bad
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, MutableMapping
+    from contextlib import AbstractAsyncContextManager
+
+    Life: TypeAlias = Openable | Callable[[], Openable]
+    Application: TypeAlias = Callable[[Any, Any, Any], Awaitable[None]]
+    Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+
+
+_MAX_DRAIN: Final = 60.0
+"""Seconds after which a drain is abandoned. That of a server ends after 30; a node waits for its actors."""
+
+
+def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContextManager[Any]]:
+    """Return a lifespan for Starlette and FastAPI; what is ``named`` is in ``request.state``.
+
+    Example::
+
+        app = FastAPI(lifespan=lifespan(channel))
+    """
+    _check([*lives, *named.values()])
+
+    @asynccontextmanager
+    async def context(_: Any) -> AsyncIterator[dict[str, Any] | None]:
+        async with _opened([*lives, *named.values()]) as opened:
+            # A state, even an empty one, is an error where the server knows none.
+            yield dict(zip(named, opened[len(lives) :], strict=True)) or None
+
+    return context
+
+
+def cleanup_ctx(*lives: Life) -> Callable[[Any], AsyncIterator[None]]:
+    """Return a cleanup context for aiohttp.
+
+    Example::
+
+        app.cleanup_ctx.append(cleanup_ctx(channel))
+    """
+    _check(lives)
+
+    async def context(_: Any) -> AsyncIterator[None]:
+        async with _opened(lives):
+            yield
+
+    return context
+
+
+def with_lifespan(application: Application, *lives: Life) -> Application:
+    """Return an ASGI application that has a lifespan, for one that has none of its own, as Django's.
+
+    Example::
+
+        application = with_lifespan(get_asgi_application(), channel)
+    """
+    _check(lives)
+
+    async def call(scope: Any, receive: Callable[[], Awaitable[Any]], send: Send) -> None:
+        if scope["type"] != "lifespan":
+            await application(scope, receive, send)
+            return
+        phase = "startup"
+        try:
+            await receive()
+            async with _opened(lives):
+                await send({"type": "lifespan.startup.complete"})
+                phase = "shutdown"
+                await receive()
+        except Exception as error:
+            await send({"type": f"lifespan.{phase}.failed", "message": str(error)})
+            raise
+        await send({"type": "lifespan.shutdown.complete"})
+
+    return call
+
+
+def _check(lives: Iterable[Any]) -> None:
+    for life in lives:
+        if not (isinstance(life, Openable) or callable(life)):
+            raise bad("what opens with the application", life, "a channel, a server or a node, or what makes one")
+
+
+@asynccontextmanager
+async def _opened(lives: Iterable[Life]) -> AsyncIterator[list[Any]]:
+    opened = []
+    async with AsyncExitStack() as stack:
+        for life in lives:
+            made = life if isinstance(life, Openable) else life()
+            opened.append(await made.open())
+            stack.push_async_callback(made.aclose)
+            if hasattr(made, "drain"):
+                await stack.enter_async_context(_draining(made.drain))
+        yield opened
+
+
+@asynccontextmanager
+async def _draining(drain: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Drain when the block ends, unless it ends with an exception or a cancellation."""
+    yield
+    with anyio.move_on_after(_MAX_DRAIN):
+        await drain()

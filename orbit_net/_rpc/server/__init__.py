@@ -1,0 +1,1 @@
+"""The gRPC server: accepting connections, running handlers, graceful shutdown and worker processes."""

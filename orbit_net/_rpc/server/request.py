@@ -1,0 +1,142 @@
+"""What the headers of a request say: its method, its timeout, or why it cannot be served. Pure, remembered per block.
+
+Source: PROTOCOL-HTTP2 "Requests"; errors as grpc-go answers them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from grpclib.const import Cardinality, Handler
+from grpclib.exceptions import GRPCError
+
+from orbit_net._rpc.http2.compression import accepted_by
+from orbit_net._rpc.http2.foreign import is_grpc
+from orbit_net._rpc.http2.grpc_timeout import decode_timeout
+from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._rpc.http2 import HeaderBlock
+    from orbit_net._rpc.http2.metadata import Metadata
+    from orbit_net._rpc.server.settings import ServerSettings
+
+
+@dataclass(frozen=True, slots=True)
+class Rejection:
+    """The answer to a request that reaches no handler."""
+
+    status: Status
+    message: str
+    http_status: int = 200
+
+
+@dataclass(slots=True)
+class RequestHead:
+    """A request that can be served, or the ``rejection`` that it gets.
+
+    ``encoding`` is that of its compressed messages, ``accepts`` are those that the client can read, and ``compression``
+    is the server's own, if it is among them. Neither timeout nor metadata are here: requests that differ in the former,
+    or in their trace, share the rest.
+    """
+
+    path: str
+    handler: Handler | None = None
+    content_type: str = ""
+    user_agent: str | None = None
+    encoding: str | None = None
+    accepts: frozenset[str] = frozenset()
+    compression: str | None = None
+    previous_attempts: int = 0
+    rejection: Rejection | None = None
+
+
+def metadata_of(block: HeaderBlock) -> Metadata:
+    """Return the metadata of a request, not to be changed: equal requests share it. Few handlers ask for it."""
+    if block.metadata is None:
+        block.metadata = decode_metadata(block.fields)
+    metadata: Metadata = block.metadata
+    return metadata
+
+
+def read_request(
+    block: HeaderBlock, handlers: Mapping[str, Handler], settings: ServerSettings, *, custom_codec: bool = False
+) -> RequestHead:
+    """Return what ``block`` asks for. Only a ``custom_codec`` is given content subtypes other than protobuf."""
+    path = block.pseudo[b":path"].decode("latin-1")
+    content_type = block.get(b"content-type") or b""
+    handler = handlers.get(path, NO_HANDLER if settings.hide_methods else None)
+    rejection = _reject(block, content_type, path, handler, settings)
+    if rejection is None and not custom_codec:
+        rejection = _reject_subtype(content_type)
+    if rejection is not None:
+        return RequestHead(path, handler, rejection=rejection)
+    user_agent = block.get(b"user-agent")
+    accepts = accepted_by(block.get(b"grpc-accept-encoding"))
+    try:
+        # A malformed one must not be served without a timeout: the client counts on a limit that nobody would keep.
+        if block.timeout is None and (timeout := block.get(b"grpc-timeout")) is not None:
+            decode_timeout(timeout)
+        if block.may_be_binary:
+            check_binary(block.fields)
+    except ValueError as error:
+        return RequestHead(path, handler, rejection=Rejection(Status.INTERNAL, str(error)))
+    return RequestHead(
+        path,
+        handler,
+        content_type.decode("latin-1"),
+        None if user_agent is None else user_agent.decode("latin-1"),
+        block.encoding,
+        accepts,
+        settings.compression if settings.compression in accepts else None,
+        _count(block.get(b"grpc-previous-rpc-attempts")),
+    )
+
+
+def _count(value: bytes | None) -> int:
+    """Return a small number, 0 where there is none: what a client says of its retries must not fail the call."""
+    return int(value) if value is not None and value.isdigit() and len(value) <= 9 else 0
+
+
+def _reject(
+    block: HeaderBlock, content_type: bytes, path: str, handler: Handler | None, settings: ServerSettings
+) -> Rejection | None:
+    # The order is the protocol's: what is not for a gRPC server at all is told so in HTTP's terms (405,
+    # 415; gRPC over HTTP/2, "Requests"), the rest in gRPC's, and a method that is not there comes
+    # before how its messages would be encoded.
+    if block.size > settings.max_header_list:
+        text = f"{block.size} bytes of headers are more than the limit of {settings.max_header_list} (max_header_list)"
+        return Rejection(Status.RESOURCE_EXHAUSTED, text)
+    # A browser or a probe: it reads the number of an HTTP status, and knows no gRPC.
+    if block.pseudo[b":method"] != b"POST":
+        return Rejection(Status.INTERNAL, "gRPC requests are POST requests", http_status=405)
+    if not is_grpc(content_type):
+        shown = content_type[:64].decode("latin-1")
+        return Rejection(Status.UNKNOWN, f"the content-type {shown!r} is not application/grpc", http_status=415)
+    if handler is None:
+        return Rejection(Status.UNIMPLEMENTED, _not_found(path))
+    if block.encoding is not None and block.encoding not in settings.accept_compression:
+        return Rejection(Status.UNIMPLEMENTED, f"the grpc-encoding {block.encoding[:64]!r} is not supported")
+    return None
+
+
+def _reject_subtype(content_type: bytes) -> Rejection | None:
+    subtype = content_type.partition(b";")[0].partition(b"+")[2].strip(b" \t").lower()
+    if subtype in (b"", b"proto", b"protobuf"):
+        return None
+    return Rejection(Status.UNIMPLEMENTED, f"no codec for the content subtype {subtype[:64].decode('latin-1')!r}")
+
+
+def _not_found(path: str) -> str:
+    return f"Method not found: {path[:256]}"
+
+
+async def _refuse(call: Any) -> NoReturn:
+    raise GRPCError(Status.UNIMPLEMENTED, _not_found(call.method))
+
+
+NO_HANDLER: Final = Handler(_refuse, Cardinality.UNARY_UNARY, bytes, bytes)
+"""What a hidden method that is not there ends in, behind the interceptors."""

@@ -1,0 +1,91 @@
+"""The base of generated service bases: handlers of the four kinds out of plain methods."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._base.aio.user_errors import close_iterator
+from orbit_net._base.public import set_module
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from grpclib.const import Handler
+
+    from orbit_net._rpc.server.call import ServerStream
+
+
+@set_module("orbit_net.server")
+class Service(ABC):
+    """One service. A generated base says in ``__mapping__`` which of its methods answers which path."""
+
+    @abstractmethod
+    def __mapping__(self) -> dict[str, Handler]:
+        """Return a handler for each path, in the shape of grpclib's."""
+
+    def __descriptors__(self) -> tuple[bytes, ...]:
+        """Return the serialized ``FileDescriptorProto`` of each file that defines the service, and of its imports.
+
+        Generated bases know them; without them, server reflection can only tell the name of the service.
+        """
+        return ()
+
+    def _unary_unary(
+        self, method: Callable[[Any], Awaitable[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        async def handle(stream: ServerStream[Any, Any]) -> None:
+            await stream.send_message(await method(await stream.recv_message()))
+
+        return handle
+
+    def _unary_stream(
+        self, method: Callable[[Any], AsyncIterator[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        async def handle(stream: ServerStream[Any, Any]) -> None:
+            replies = method(await stream.recv_message())
+            if not hasattr(replies, "__aiter__"):
+                raise _no_replies(stream, replies)
+            await _send_all(stream, replies)
+
+        return handle
+
+    def _stream_unary(
+        self, method: Callable[[AsyncIterator[Any]], Awaitable[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        async def handle(stream: ServerStream[Any, Any]) -> None:
+            await stream.send_message(await method(stream))
+
+        return handle
+
+    def _stream_stream(
+        self, method: Callable[[ServerStream[Any, Any]], Awaitable[None] | AsyncIterator[Any]]
+    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        async def handle(stream: ServerStream[Any, Any]) -> None:
+            answer: Any = method(stream)
+            # Both are in use: a generator that yields its replies, and a method that
+            # is given the stream and sends by itself.
+            if hasattr(answer, "__aiter__"):
+                await _send_all(stream, answer)
+            else:
+                await answer
+
+        return handle
+
+
+def _no_replies(stream: ServerStream[Any, Any], returned: object) -> TypeError:
+    if isinstance(returned, Coroutine):
+        returned.close()  # or Python warns that nobody has awaited it
+    return TypeError(f"{stream.method} answers with a stream: its method has to 'yield' each reply, in an 'async def'")
+
+
+async def _send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any]) -> None:
+    """Send what a generator yields, and close it in this task whatever happens."""
+    try:
+        async for reply in replies:
+            sending = stream.send_message(reply)
+            del reply  # it is held by what sends it, as long as that needs it
+            await sending
+    finally:
+        await close_iterator(replies, f"the generator of {stream.method}")

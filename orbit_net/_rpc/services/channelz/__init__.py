@@ -1,0 +1,1 @@
+"""The channelz service (gRFC A14)."""

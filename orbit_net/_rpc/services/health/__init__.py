@@ -1,0 +1,1 @@
+"""The health checking service, ``grpc.health.v1``."""

@@ -1,0 +1,62 @@
+"""``grpc.health.v1.Health`` over a registry."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.services.health.answer import all_statuses, one_status, status_changes
+from orbit_net.proto.grpc.health.v1 import (
+    HealthCheckRequest,
+    HealthCheckResponse,
+    HealthCheckResponseServingStatus,
+    HealthListRequest,
+    HealthListResponse,
+)
+from orbit_net.proto.grpc.health.v1.services import HealthBase
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from orbit_net._rpc.services.health.registry import HealthRegistry, ServingStatus
+
+
+_MAX_LISTED: Final = 100
+"""Services that one List answer may hold (gRFC A90)."""
+
+
+@set_module("orbit_net.health")
+class GrpcHealthService(HealthBase):
+    """What load balancers and ``grpc_health_probe`` ask.
+
+    ``Check`` of a service that is not registered gives NOT_FOUND; ``Watch`` says SERVICE_UNKNOWN and stays open. When
+    its server drains, every service is NOT_SERVING, and watches end with that.
+    """
+
+    def __init__(self, registry: HealthRegistry) -> None:
+        self._registry = registry
+
+    async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
+        """Answer with the status now."""
+        return _response(one_status(self._registry, request.service))
+
+    async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
+        """Send the status now and after each change, until the client leaves or the server drains."""
+        async with status_changes(self._registry, request.service) as statuses:
+            async for status in statuses:
+                yield _response(status)
+
+    async def list(self, request: HealthListRequest) -> HealthListResponse:
+        """Answer with all services."""
+        statuses = all_statuses(self._registry)
+        if len(statuses) > _MAX_LISTED:
+            text = f"{len(statuses)} services are registered, and a list holds {_MAX_LISTED}"
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
+        return HealthListResponse(statuses={name: _response(status) for name, status in statuses.items()})
+
+
+def _response(status: ServingStatus) -> HealthCheckResponse:
+    return HealthCheckResponse(status=HealthCheckResponseServingStatus(status.value))

@@ -1,0 +1,1 @@
+"""Backend load reports (ORCA, gRFC A51)."""

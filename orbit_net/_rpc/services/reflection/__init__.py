@@ -1,0 +1,1 @@
+"""The server reflection service."""

@@ -1,0 +1,94 @@
+"""A channel for code that blocks."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.client.channel import Channel as AsyncChannel
+from orbit_net._rpc.sync.resident import Resident, ResidentBlock
+from orbit_net._rpc.transport.proxy import ENVIRONMENT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from orbit_net._rpc.client.balancer import Balancing
+    from orbit_net._rpc.client.config.service_config import ServiceConfig
+    from orbit_net._rpc.client.connectivity import Connectivity
+    from orbit_net._rpc.client.outgoing_call import OutgoingCall
+    from orbit_net._rpc.client.resolver import Resolver, ResolveSettings
+    from orbit_net._rpc.client.settings import ChannelSettings
+    from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.interceptor import Interceptor
+    from orbit_net._rpc.sync.loop_thread import LoopThread
+    from orbit_net._rpc.transport.credentials import Credentials
+    from orbit_net._rpc.transport.tls import TlsConfig
+
+
+@set_module("orbit_net.sync")
+class Channel(ResidentBlock[AsyncChannel]):
+    """Calls to one target from any threads, by stubs whose methods block.
+
+    The options are those of :class:`orbit_net.client.Channel`. What they name (interceptors, a codec, a resolver) runs
+    in the event loop of :mod:`orbit_net.sync`, so it must not block.
+
+    It opens with its first call. Leaving the ``with`` block or :meth:`close` ends it, and open calls with it; a channel
+    that lives as long as the program, in a module say, needs neither. In a process that was forked it connects anew.
+
+    Example::
+
+        with Channel("localhost:50051") as channel:
+            reply = GreeterStub(channel).say(Hello(name="Ada"), timeout=1.0)
+    """
+
+    def __init__(
+        self,
+        target: str,
+        *,
+        codec: AnyCodec | None = None,
+        status_details_codec: Any = None,
+        settings: ChannelSettings | None = None,
+        tls: TlsConfig | Credentials | None = None,
+        service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        proxy: str | None = ENVIRONMENT,
+        resolver: Resolver | None = None,
+        resolve: ResolveSettings | None = None,
+        balancing: Balancing | None = None,
+    ) -> None:
+        make = partial(
+            AsyncChannel,
+            target,
+            codec=codec,
+            status_details_codec=status_details_codec,
+            settings=settings,
+            tls=tls,
+            service_config=service_config,
+            interceptors=interceptors,
+            proxy=proxy,
+            resolver=resolver,
+            resolve=resolve,
+            balancing=balancing,
+        )
+        self._resident = Resident("the channel", make)
+
+    @property
+    def target(self) -> str:
+        """What the channel calls."""
+        return self._resident.object.target
+
+    @property
+    def state(self) -> Connectivity:
+        """Whether there is a connection, as gRPC's connectivity states."""
+        return self._resident.object.state
+
+    def at_home(self) -> tuple[LoopThread, AsyncChannel]:
+        """Return the loop thread and the open channel in it, for what is to be done there.
+
+        Raises :class:`~orbit_net.errors.ConfigurationError` after :meth:`close`.
+        """
+        return self._resident.at_home()
+
+    def __repr__(self) -> str:
+        return f"<sync.Channel of {self._resident.object!r}>"

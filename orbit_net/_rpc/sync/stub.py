@@ -1,0 +1,227 @@
+"""The base of generated stubs whose methods block: the four kinds of call."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from copy import copy
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+
+from grpclib.const import Cardinality
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import bad
+from orbit_net._rpc.client.call_facts import CallFacts
+from orbit_net._rpc.client.stub import Stub as AsyncStub
+from orbit_net._rpc.client.stub import check_requests
+from orbit_net._rpc.client.unary_call import reply_to
+from orbit_net._rpc.sync.channel import Channel
+from orbit_net._rpc.sync.client_stream import ClientStream
+from orbit_net._rpc.sync.operation import Operation
+from orbit_net._rpc.sync.record import record
+from orbit_net._rpc.sync.request_queue import RequestQueue, RequestThread
+from orbit_net._rpc.sync.response_stream import ResponseStream
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import Unpack
+
+    from orbit_net._rpc.client.call import ClientStream as AsyncStream
+    from orbit_net._rpc.client.call_options import CallOptions
+    from orbit_net._rpc.client.channel import Channel as AsyncChannel
+    from orbit_net._rpc.sync.loop_thread import LoopThread
+
+
+Request = TypeVar("Request")
+Reply = TypeVar("Reply")
+Stream = TypeVar("Stream")
+
+
+@set_module("orbit_net.sync")
+class Stub:
+    """Calls of one service on one channel. Each method waits for its answer, and any thread may call it.
+
+    The options hold for every call that does not say otherwise: :class:`~orbit_net.client.CallOptions`. A call that
+    fails raises :class:`~orbit_net.errors.RpcError`. What a signal raises in a thread that waits, as Ctrl-C does,
+    leaves the method at once; the call is cancelled, and the server is told.
+    """
+
+    def __init__(self, channel: Channel, **options: Unpack[CallOptions]) -> None:
+        if not isinstance(channel, Channel):
+            raise bad("channel", channel, "a Channel of orbit_net.sync")
+        self.channel = channel
+        self._calls = BlockingStub(cast("AsyncChannel", _Line(channel)), **options)
+
+    def having(self, **options: Unpack[CallOptions]) -> Self:
+        """Return the stub with other options, for some calls or for one.
+
+        What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
+        """
+        stub = copy(self)
+        stub._calls = self._calls.having(**options)  # noqa: SLF001 - it is one of these
+        return stub
+
+    def _unary_unary(
+        self,
+        path: str,
+        request: Any,
+        reply_type: type[Reply],
+        *,
+        request_type: type[Any] | None = None,
+        **options: Unpack[CallOptions],
+    ) -> Reply:
+        thread, _ = self.channel.at_home()
+
+        async def ask() -> tuple[AsyncStream[Any, Reply], Reply]:
+            kind = request_type or type(request)
+            call = self._calls.make(path, Cardinality.UNARY_UNARY, kind, reply_type, options)
+            return call, await reply_to(call, request)
+
+        return _reply(*thread.run(ask))
+
+    def _unary_stream(
+        self,
+        path: str,
+        request: Any,
+        reply_type: type[Reply],
+        *,
+        request_type: type[Any] | None = None,
+        **options: Unpack[CallOptions],
+    ) -> ResponseStream[Reply]:
+        def make() -> AsyncStream[Any, Reply]:
+            kind = request_type or type(request)
+            return self._calls.make(path, Cardinality.UNARY_STREAM, kind, reply_type, options)
+
+        return self._open(ResponseStream[Reply], make, lambda call: call.send_message(request, end=True))
+
+    def _stream_unary(
+        self,
+        path: str,
+        requests: Iterable[Request],
+        request_type: type[Request],
+        reply_type: type[Reply],
+        **options: Unpack[CallOptions],
+    ) -> Reply:
+        """Run ``requests`` here, in the caller's thread, where its database connections and the like are."""
+        check_requests(requests, request_type, (Iterable,))
+        thread, _ = self.channel.at_home()
+        queue = RequestQueue[Request](thread)
+
+        async def tell() -> tuple[AsyncStream[Request, Reply], Reply]:
+            try:
+                call = self._calls.make(path, Cardinality.STREAM_UNARY, request_type, reply_type, options)
+                return call, await call.reply_to(queue)
+            finally:
+                await queue.aclose()  # or this thread would wait for room in vain
+
+        operation = Operation(tell, (), thread.threads)
+        try:
+            thread.begin(operation)
+            queue.feed(requests)
+            operation.wait()
+        except BaseException:
+            thread.cancel(operation)
+            raise
+        return _reply(*operation.result())
+
+    @overload
+    def _stream_stream(
+        self,
+        path: str,
+        request_type: type[Request],
+        reply_type: type[Reply],
+        requests: None = None,
+        **options: Unpack[CallOptions],
+    ) -> ClientStream[Request, Reply]: ...
+
+    @overload
+    def _stream_stream(
+        self,
+        path: str,
+        request_type: type[Request],
+        reply_type: type[Reply],
+        requests: Iterable[Request],
+        **options: Unpack[CallOptions],
+    ) -> ResponseStream[Reply]: ...
+
+    def _stream_stream(
+        self,
+        path: str,
+        request_type: type[Request],
+        reply_type: type[Reply],
+        requests: Iterable[Request] | None = None,
+        **options: Unpack[CallOptions],
+    ) -> ClientStream[Request, Reply] | ResponseStream[Reply]:
+        """Run ``requests`` in a thread of their own, for this one receives the replies."""
+
+        def make() -> AsyncStream[Request, Reply]:
+            return self._calls.make(path, Cardinality.STREAM_STREAM, request_type, reply_type, options)
+
+        if requests is None:
+            return self._open(ClientStream[Request, Reply], make)
+        check_requests(requests, request_type, (Iterable,))
+        messages = RequestThread(self.channel.at_home()[0], requests)
+
+        async def send(call: AsyncStream[Request, Reply]) -> None:
+            await call.send_request()
+            call.start_sender(messages)
+
+        return self._open(ResponseStream[Reply], make, send)
+
+    def _open(
+        self,
+        kind: Callable[[LoopThread, AsyncStream[Request, Reply], Channel], Stream],
+        make: Callable[[], AsyncStream[Request, Reply]],
+        begin: Callable[[AsyncStream[Request, Reply]], Awaitable[object]] | None = None,
+    ) -> Stream:
+        """Make a call that outlives this method, await ``begin(call)``, and return it as a ``kind`` of stream."""
+        thread, _ = self.channel.at_home()
+        calls: list[AsyncStream[Request, Reply]] = []
+
+        async def open_call() -> None:
+            calls.append(make())
+            if begin is not None:
+                await begin(calls[0])
+
+        def close() -> None:
+            for call in calls:
+                call.close()
+
+        try:
+            thread.run(open_call)
+            return kind(thread, calls[0], self.channel)
+        except BaseException:
+            # Whatever a signal has come between, the loop does this last, when it has made the call or never will.
+            with suppress(ConfigurationError):
+                thread.call_soon(close)
+            raise
+
+
+class BlockingStub(AsyncStub):
+    """Makes the calls, in the loop, where the time of a call begins to run."""
+
+    def make(
+        self,
+        path: str,
+        cardinality: Cardinality,
+        request_type: type[Request],
+        reply_type: type[Reply],
+        options: CallOptions,
+    ) -> AsyncStream[Request, Reply]:
+        return self._call(path, cardinality, request_type, reply_type, options)
+
+
+class _Line:
+    """Stands for the asynchronous channel, which is another one in a process that was forked."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+
+    def request(self, *args: Any, **options: Any) -> AsyncStream[Any, Any]:
+        return self._channel.at_home()[1].request(*args, **options)
+
+
+def _reply(call: AsyncStream[Any, Reply], reply: Reply) -> Reply:
+    record(CallFacts(call))
+    return reply

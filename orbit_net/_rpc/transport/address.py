@@ -1,0 +1,231 @@
+"""Targets and addresses: what a user names, and what a socket is opened to."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net.errors import ConfigurationError
+
+_FORMS = "host:port, dns:///host:port, ipv4:a.b.c.d:port, ipv6:[a::b]:port, unix:/path, unix-abstract:name, http(s)://host:port"
+
+_SCHEMES = frozenset({"dns", "http", "https", "ipv4", "ipv6", "passthrough", "static", "unix", "unix-abstract"})
+
+
+@set_module("orbit_net.net")
+@dataclass(frozen=True, slots=True)
+class TcpAddress:
+    """A host (name or address, IPv6 without brackets) and a port; ``str`` gives a form that is a target again."""
+
+    host: str
+    port: int
+
+    @property
+    def literal(self) -> bool:
+        """Whether the host is an address, so that nobody need be asked for one."""
+        try:
+            ipaddress.ip_address(self.host)
+        except ValueError:
+            return False
+        return True
+
+    @property
+    def server_name(self) -> str:
+        """What a certificate must be for: the host without a zone or a last dot."""
+        return self.host.partition("%")[0].rstrip(".")
+
+    @property
+    def authority(self) -> str:
+        """What ``:authority`` says: IPv6 addresses in brackets (RFC 3986 §3.2.2), without a zone."""
+        host = self.host.partition("%")[0]
+        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+
+    def __str__(self) -> str:
+        # A host whose name is that of a scheme would not be read as a host again: ``unix:80`` is a path.
+        text = f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return f"dns:{text}" if self.host.lower() in _SCHEMES else text
+
+
+@set_module("orbit_net.net")
+@dataclass(frozen=True, slots=True)
+class UnixAddress:
+    """The path of a Unix socket; one that begins with a NUL is in Linux's abstract namespace."""
+
+    path: str
+
+    @property
+    def authority(self) -> str:
+        """A socket file has no host; ``localhost`` is what other gRPC clients send."""
+        return self.server_name
+
+    @property
+    def server_name(self) -> str:
+        """What a certificate must be for."""
+        return "localhost"
+
+    def __str__(self) -> str:
+        # :func:`parse_target` takes ``%20`` for a blank, so a path that has a percent sign needs one for it.
+        path = self.path.replace("%", "%25")
+        if path.startswith("\0"):
+            return f"unix-abstract:{path[1:]}"
+        return f"unix:{'//' if path.startswith('//') else ''}{path}"
+
+
+Address = TcpAddress | UnixAddress
+
+
+def split_scheme(target: str) -> tuple[str, str]:
+    """Return what stands before the first colon, in lower case, and after it; ``("", target)`` without a colon.
+
+    The case of a scheme means nothing (RFC 3986 §3.1). Raises :class:`ConfigurationError` for what is no text.
+    """
+    given: Any = target
+    if not isinstance(given, str):
+        hint = f": '{given[0]}:{given[1]}'" if isinstance(given, tuple) and len(given) == 2 else ""
+        text = f"the target is {without_credentials(repr(given))}; it must be a str{without_credentials(hint)}"
+        raise ConfigurationError(f"{text}, one of {_FORMS}")
+    scheme, colon, rest = given.partition(":")
+    return (scheme.lower(), rest) if colon else ("", given)
+
+
+def refuse_user(target: str) -> None:
+    """Raise :class:`ConfigurationError` for a target with a user or a password, and do not repeat them.
+
+    No kind of target has a use for them. Behind this, the text of an error may quote any part of a target.
+    """
+    shown = without_credentials(target)
+    if shown != target:
+        raise ConfigurationError(f"the target {shown!r} names a user, for whom there is no use; allowed: {_FORMS}")
+
+
+def parse_target(target: str) -> Address:
+    """Return the address that a client's ``target`` names (gRPC *naming*); the default port is 443.
+
+    Raises :class:`ConfigurationError` for an invalid target.
+    """
+    return _parse(target, 443)
+
+
+def parse_address(address: str) -> Address:
+    """Return the address that a server listens on. The port is required; 0 lets the system choose."""
+    return _parse(address, None)
+
+
+def _parse(target: str, default_port: int | None) -> Address:
+    scheme, rest = split_scheme(target)
+    refuse_user(target)
+    if scheme:
+        match scheme:
+            case "unix":
+                return _unix(target, _local(target, rest))
+            case "unix-abstract":
+                return _unix(target, "\0" + rest)
+            case "dns" | "passthrough":
+                return _tcp(target, _after_authority(target, rest), default_port)
+            case "ipv4" | "ipv6":
+                return _literal(target, rest.lstrip("/"), 4 if scheme == "ipv4" else 6, default_port)
+            case "http" | "https":
+                return _url(target, 443 if scheme == "https" else 80)
+            # ``host:port`` has a colon too. Only what goes on with two slashes was certainly meant as a scheme.
+            case _ if rest.startswith("//"):
+                raise ConfigurationError(f"the target {target!r} has an unknown scheme; allowed: {_FORMS}")
+    return _tcp(target, target, default_port)
+
+
+def split_dns_server(target: str) -> tuple[TcpAddress | None, str]:
+    """Return the server of ``dns://server/host:port`` (default port 53) and the target without it; else None."""
+    found = re.fullmatch(r"(?i)dns://([^/]+)/(.+)", target)
+    return (None, target) if found is None else (_tcp(target, found[1], 53), f"dns:///{found[2]}")
+
+
+def _after_authority(target: str, rest: str) -> str:
+    if not rest.startswith("//"):
+        return rest.removeprefix("/")
+    authority, slash, endpoint = rest[2:].partition("/")
+    if not slash:
+        raise ConfigurationError(f"the target {target!r} lacks a slash: dns:///host:port")
+    if authority:
+        raise ConfigurationError(f"the target {target!r} names the DNS server {authority!r}; only a channel uses one")
+    return endpoint
+
+
+def _local(target: str, rest: str) -> str:
+    """Return the path of ``unix:path`` or ``unix:///path``."""
+    if not rest.startswith("//"):
+        return rest
+    host = rest[2:].partition("/")[0]
+    if host:
+        raise ConfigurationError(f"the target {target!r} names the host {host!r}; allowed: unix:path and unix:///path")
+    return rest[2:]
+
+
+def _unix(target: str, path: str) -> UnixAddress:
+    if path in ("", "/", "\0"):
+        raise ConfigurationError(f"the target {target!r} has no path")
+    return UnixAddress(unquote(path))
+
+
+def _url(target: str, default_port: int) -> TcpAddress:
+    try:
+        parts = urlsplit(target)
+        host, port = parts.hostname, parts.port
+    except ValueError as error:
+        raise ConfigurationError(f"the target {target!r} is no URL: {error}") from None
+    # None of these would have an effect, and somebody has written it for one.
+    more = parts.path not in ("", "/") or parts.query or parts.fragment
+    if not host or not _is_host(host) or more:
+        raise ConfigurationError(f"the target {target!r} must be a scheme, a host and a port, and nothing else")
+    return TcpAddress(host, default_port if port is None else port)
+
+
+def _literal(target: str, text: str, version: int, default_port: int | None) -> TcpAddress:
+    address = _tcp(target, text, default_port)
+    try:
+        valid = ipaddress.ip_address(address.host).version == version
+    except ValueError:
+        valid = False
+    if not valid:
+        raise ConfigurationError(f"the target {target!r} does not hold an IPv{version} address")
+    return address
+
+
+def _tcp(target: str, text: str, default_port: int | None) -> TcpAddress:
+    if default_port is not None:
+        if _is_ipv6(text):
+            text = f"[{text}]"
+        # A number alone is a port whose host was left out; the system would read it as an IPv4 address.
+        if text.endswith("]") or not (":" in text or text.isdigit()):
+            text = f"{text}:{default_port}"
+    if text.startswith("["):
+        host, bracket, port = text[1:].partition("]")
+        valid = bool(bracket) and port.startswith(":") and _is_ipv6(host)
+        port = port[1:]
+    else:
+        host, colon, port = text.rpartition(":")
+        # Of an IPv6 address without brackets nobody can say where the port begins.
+        valid = bool(colon) and ":" not in host
+    if not valid or not _is_host(host):
+        raise ConfigurationError(f"the target {target!r} is not one of {_FORMS}")
+    if not (port.isascii() and port.isdigit() and int(port) <= 65_535):
+        raise ConfigurationError(f"the target {target!r} has the port {port!r}; it must be between 0 and 65535")
+    return TcpAddress(host, int(port))
+
+
+def _is_host(host: str) -> bool:
+    """Whether this may be a name or an address; whether there is one is for the resolver to say."""
+    if not host or not host.isprintable() or any(mark.isspace() or mark in "/@?#,[]" for mark in host):
+        return False
+    return ":" not in host or _is_ipv6(host)
+
+
+def _is_ipv6(host: str) -> bool:
+    try:
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return False
+    return True

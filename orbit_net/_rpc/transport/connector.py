@@ -1,0 +1,92 @@
+"""From an address to a connected socket."""
+
+from __future__ import annotations
+
+import os
+import socket as _socket
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._base.fork import close_in_child
+from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.happy_eyeballs import interleave, race
+from orbit_net._rpc.transport.socket import lookup, need_sockets, prepare_socket
+from orbit_net._rpc.transport.socketstream import SocketStream
+from orbit_net.errors import ConnectError
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.transport.address import Address
+
+
+_DELAY: Final = 0.25
+"""Seconds that an address has to itself (RFC 8305 §5)."""
+_PAUSE: Final = 0.005
+"""Seconds between two attempts at a Unix socket whose backlog is full: the system does not say when it has room."""
+
+
+async def connect(address: Address, *, tcp_keepalive: float | None = None) -> SocketStream:
+    """Open a stream to ``address``; raises :class:`ConnectError` with the system's reason.
+
+    A name is looked up, and where it stands for several addresses they are raced (RFC 8305). ``tcp_keepalive`` is for
+    :func:`~orbit_net.net.prepare_socket`. Cancellation closes what was opened.
+    """
+    try:
+        need_sockets(address)
+        if isinstance(address, UnixAddress):
+            return SocketStream(await _open(_socket.AF_UNIX, address.path, tcp_keepalive))
+        return SocketStream(await _connect_tcp(address, tcp_keepalive))
+    except ConnectError:  # it has said all
+        raise
+    except (OSError, ValueError) as error:  # ValueError: text that is no path for the system
+        raise ConnectError(f"cannot connect to {address}: {error}") from error
+
+
+async def _connect_tcp(address: TcpAddress, tcp_keepalive: float | None) -> _socket.socket:
+    family = _family(address.host)
+    if family is not None:
+        return await _open(family, (address.host, address.port), tcp_keepalive)
+    found = [(one.host, one.port) for one in interleave(await lookup(address)) if isinstance(one, TcpAddress)]
+    attempts = [partial(_open, _family(host) or _socket.AF_INET6, (host, port), tcp_keepalive) for host, port in found]
+    if len(attempts) == 1:
+        return await attempts[0]()
+    won, errors = await race(attempts, _DELAY, OSError, _socket.socket.close)
+    if not won:
+        raise errors[0]
+    return won[0]
+
+
+def _family(host: str) -> int | None:
+    """Return the family of an address in numbers, None for a name, or for an address with a zone."""
+    for family in (_socket.AF_INET, _socket.AF_INET6):
+        try:
+            _socket.inet_pton(family, host)
+        except OSError:
+            continue
+        return family
+    return None
+
+
+async def _open(family: int, address: Any, tcp_keepalive: float | None) -> _socket.socket:
+    """Connect one socket to one address, and set its options; raises :class:`OSError`."""
+    raw = _socket.socket(family, _socket.SOCK_STREAM)
+    close_in_child(raw)
+    try:
+        raw.setblocking(False)
+        while True:
+            try:
+                raw.connect(address)
+            except (BlockingIOError, InterruptedError):
+                if family not in (_socket.AF_INET, _socket.AF_INET6):
+                    await anyio.sleep(_PAUSE)
+                    continue
+                await anyio.wait_writable(raw)
+                code = raw.getsockopt(_socket.SOL_SOCKET, _socket.SO_ERROR)
+                if code:
+                    raise OSError(code, os.strerror(code)) from None
+            prepare_socket(raw, tcp_keepalive=tcp_keepalive)
+            return raw
+    except BaseException:
+        raw.close()
+        raise

@@ -1,0 +1,209 @@
+"""The certificates that a channel or a server uses now, and those that it will use next."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from threading import Lock
+from typing import TYPE_CHECKING, Any, ClassVar, Self
+
+import anyio
+import anyio.to_thread
+from anyio.streams.tls import TLSAttribute
+
+from orbit_net._base.fork import reset_in_child
+from orbit_net._base.permissions import warn_of_readers
+from orbit_net._base.public import set_module
+from orbit_net._rpc.transport.tls import TlsMaterial, file_of, host_of
+from orbit_net._rpc.transport.tlscontext import build_context, signature
+from orbit_net._rpc.transport.tlsstream import TlsStream
+from orbit_net.errors import ConfigurationError, ConnectError
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Awaitable, Callable
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._rpc.transport.tls import TlsConfig
+
+
+_log = logging.getLogger("orbit_net.net")
+
+
+@set_module("orbit_net.net")
+class Credentials:
+    """One side's :class:`TlsConfig`, its files read; makes TLS streams.
+
+    A change of the files makes a new :class:`ssl.SSLContext`, which takes the place of the old one at once or not at
+    all: a handshake uses one or the other, never a mixture. Raises :class:`ConfigurationError` for files that are not
+    usable now.
+    """
+
+    needs_alpn: ClassVar[bool] = True
+    """Whether a peer that says nothing of its protocol is refused, as RFC 9113 §3.3 has it."""
+    _owns_context: ClassVar[bool] = True
+    """Whether ``_build`` returns a new context, which may be changed."""
+
+    def __init__(self, config: TlsConfig, *, server: bool) -> None:
+        self.config = config
+        self._server = server
+        self._current = config  # with the provider's latest material
+        self._complaint: object = None
+        self._twin: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
+        self._new_lock()
+        reset_in_child(self, Credentials._new_lock)
+        self._watched = anyio.Lock()
+        self.reload()
+
+    def _new_lock(self) -> None:
+        self._loading = Lock()
+
+    @classmethod
+    def for_client(cls, config: TlsConfig) -> Self:
+        """Return what a channel presents and trusts."""
+        return cls(config, server=False)
+
+    def reload(self) -> None:
+        """Call the provider and read the files now; later handshakes use the result. Blocks while it does so.
+
+        Raises :class:`ConfigurationError` for certificates that are not usable; then the old ones stay.
+        """
+        with self._loading:
+            seen = self._look()
+            self._context = self._build()
+            self._loaded = seen
+
+    async def watch(self) -> None:
+        """Poll the files and the provider every ``poll_interval`` seconds until cancelled; return if there are none.
+
+        What is broken or half written is left out, with a warning for each change, and tried again. Of several
+        channels that share these credentials, one polls, and the next one after its end.
+        """
+        interval = self.config.poll_interval
+        if interval and (self.config.files or self.config.provider is not None):
+            async with self._watched:
+                while True:
+                    await anyio.sleep(interval)
+                    # In a thread: the disk or the provider may hang.
+                    await anyio.to_thread.run_sync(self._poll, abandon_on_cancel=True)
+
+    async def _before_handshake(self) -> None:
+        if self.config.poll_interval == 0:
+            await anyio.to_thread.run_sync(self._poll, abandon_on_cancel=True)
+
+    def _poll(self) -> None:
+        # One poll at a time: a provider that hangs holds one thread, and other handshakes use the old certificates.
+        if not self._loading.acquire(blocking=False):
+            return
+        seen = None
+        try:
+            seen = self._look()
+            if seen != self._loaded:
+                self._context, self._loaded = self._build(), seen
+                _log.info("new handshakes use the certificates that were changed: %r", self._current)
+            self._complaint = None
+        except ConfigurationError as error:
+            # Once for each change: a pair is often written one file after the other.
+            if self._complaint != (seen, str(error)):
+                self._complaint = seen, str(error)
+                _log.warning("the new certificates are not used: %s", error)
+        finally:
+            self._loading.release()
+
+    def _look(self) -> object:
+        """Call the provider, and return a value that changes with the certificates.
+
+        To be called before the files are read, so that the next poll sees a change made in between.
+        """
+        if self.config.provider is not None:
+            try:
+                material: Any = self.config.provider()
+            except Exception as error:  # only the type is named: the text may quote a key
+                raise ConfigurationError(f"the certificate provider failed with {type(error).__name__}") from error
+            if isinstance(material, TlsMaterial):
+                pair = self.config if material.certificate is None else material
+                self._current = replace(
+                    self.config,
+                    certificate=pair.certificate,
+                    private_key=pair.private_key,
+                    password=pair.password,
+                    ca=self.config.ca if material.ca is None else material.ca,
+                )
+            elif material is not None:
+                kind = type(material).__name__
+                raise ConfigurationError(f"the certificate provider returned a {kind}, not a TlsMaterial or None")
+        return self._current, signature(self._current)
+
+    def _build(self) -> ssl.SSLContext:
+        config = self._current
+        context = build_context(config, server=self._server)
+        key = file_of(config.private_key or config.certificate)
+        if key is not None:
+            warn_of_readers(key, "the private key", _log)
+        return context
+
+    async def accept(self, transport: ByteStream) -> TlsStream:
+        """Do the server's part of a handshake; raises :class:`ConnectError` that says which check failed.
+
+        Cancellation, as a failure, closes the transport.
+        """
+        try:
+            await self._before_handshake()
+        except BaseException:
+            await anyio.aclose_forcefully(transport)
+            raise
+        stream = TlsStream(transport, self._context, host=None, needs_alpn=self.needs_alpn)
+        await stream.handshake()
+        return stream
+
+    async def connect(self, connector: Callable[[], Awaitable[ByteStream]], host: str, target: str) -> TlsStream:
+        """Open a stream and do the client's part of a handshake with ``host``; raises as :meth:`accept` does.
+
+        ``target`` is what the text of the error calls the server.
+        """
+        await self._before_handshake()
+        name, context = host_of(self.config.server_name or host), self._context
+        # OpenSSL's wildcards match no label with an underscore; those of grpcio and Go do.
+        own_check = "_" in name.partition(".")[0] and self._owns_context and context.check_hostname
+        if own_check:
+            context = await self._without_name_check(target)
+        transport = await connector()
+        stream = TlsStream(
+            transport,
+            context,
+            host=name,
+            has_certificate=self._current.certificate is not None,
+            needs_alpn=self.needs_alpn,
+        )
+        try:
+            await stream.handshake()
+        except ConnectError as error:
+            raise ConnectError(f"no TLS connection to {target}: {error}") from error.__cause__
+        if own_check and not _is_for(stream, name):
+            await anyio.aclose_forcefully(stream)
+            text = f"the server's certificate is not for {name!r}: host name mismatch"
+            raise ConnectError(f"no TLS connection to {target}: {text}")
+        return stream
+
+    async def _without_name_check(self, target: str) -> ssl.SSLContext:
+        """Return a twin of the context that verifies the chain, and leaves the host name to the caller."""
+        context = self._context
+        if self._twin is None or self._twin[0] is not context:
+            try:
+                twin = await anyio.to_thread.run_sync(self._build, abandon_on_cancel=True)
+            except ConfigurationError as error:
+                if self._twin is None:
+                    raise ConnectError(f"no TLS connection to {target}: {error}") from error
+            else:
+                twin.check_hostname = False
+                self._twin = context, twin
+        return self._twin[1]
+
+
+def _is_for(stream: TlsStream, name: str) -> bool:
+    """Whether the peer's certificate has the DNS name, or a wildcard for its first label (RFC 9525 §6.3)."""
+    parent = name.lower().partition(".")[2]
+    matching = {name.lower(), f"*.{parent}"} if "." in parent else {name.lower()}
+    details: Any = stream.extra(TLSAttribute.peer_certificate, None) or {}
+    return any(kind == "DNS" and value.lower() in matching for kind, value in details.get("subjectAltName", ()))

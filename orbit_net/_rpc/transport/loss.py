@@ -1,0 +1,44 @@
+"""What a connection was lost of, in the same words on every event loop."""
+
+from __future__ import annotations
+
+import errno
+import os
+import ssl
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+LOST: Final = (anyio.BrokenResourceError, anyio.ClosedResourceError, OSError, ssl.SSLError)
+"""What reading from a byte stream and writing to it raise when the connection is gone."""
+
+# Which of these it is depends on who notices first, and so on the loop.
+_RESET: Final = frozenset({errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED, errno.ESHUTDOWN, errno.ENOTCONN})
+
+
+def describe_loss(error: BaseException) -> str:
+    """Say why ``error`` ended a connection.
+
+    It does not matter which half failed, nor how deep an event loop hides the system's error: the words are the same.
+    """
+    if str(error) and not (isinstance(error, OSError) and error.errno is not None and error.strerror):
+        return str(error)  # TLS has said it already
+    for cause in _causes(error):
+        if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno is not None:
+            if cause.errno in _RESET:
+                return "the connection was reset by the peer"
+            return f"the connection was lost: {cause.strerror or os.strerror(cause.errno)}"
+    return str(error) or "the connection was lost"
+
+
+def _causes(error: BaseException) -> Iterator[BaseException]:
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        yield cause
+        cause = cause.__cause__ or (None if cause.__suppress_context__ else cause.__context__)

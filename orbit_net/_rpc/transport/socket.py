@@ -1,0 +1,209 @@
+"""Listening sockets and names by anyio, and what is known of the peer. Foreign exceptions end here."""
+
+from __future__ import annotations
+
+import logging
+import socket as _socket
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import anyio
+from anyio.abc import SocketAttribute, SocketListener
+from anyio.streams.tls import TLSAttribute
+
+from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.public import set_module
+from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.certificate import Certificate
+from orbit_net._rpc.transport.loss import LOST
+from orbit_net._rpc.transport.unixlistener import listen_unix
+from orbit_net.errors import ConfigurationError, ConnectError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from anyio.abc import ByteStream, Listener, SocketStream
+
+    from orbit_net._rpc.transport.address import Address
+
+
+_log: Final = logging.getLogger("orbit_net.net")
+
+
+@set_module("orbit_net.net")
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """The other end of a connection, in the shape of grpclib's; ``certificate`` is None where none was verified.
+
+    ``identity`` is what it has proved to be otherwise, by a call of its own; None without.
+    """
+
+    address: tuple[str, int] | str | None
+    certificate: Certificate | None = None
+    identity: Any = None
+
+    def addr(self) -> tuple[str, int] | str | None:
+        """Return host and port, a socket path, or None when the byte stream does not say."""
+        return self.address
+
+    def cert(self) -> Mapping[str, Any] | None:
+        """Return what :meth:`ssl.SSLSocket.getpeercert` says; None on plain text, or from a client without one."""
+        return None if self.certificate is None else self.certificate.details
+
+    @property
+    def host(self) -> str:
+        """What all connections of one machine have in common; empty for byte streams that do not say."""
+        return str(self.address[0] if isinstance(self.address, tuple) else self.address or "")
+
+    def __str__(self) -> str:
+        match self.address:
+            case (str(host), int(port), *_):
+                return str(TcpAddress(host, port))
+            case str(path) if path:
+                return f"unix:{path}"
+        return "local"
+
+
+def peer_of(stream: ByteStream) -> Peer:
+    """Return what the stream knows of its other end."""
+    address = stream.extra(SocketAttribute.remote_address, None)
+    certificate = _certificate_of(stream)
+    if isinstance(address, (tuple, list)):
+        return Peer((str(address[0]), int(address[1])), certificate)
+    return Peer(address or None, certificate)
+
+
+def _certificate_of(stream: ByteStream) -> Certificate | None:
+    der = stream.extra(TLSAttribute.peer_certificate_binary, None)
+    details = stream.extra(TLSAttribute.peer_certificate, None) if der else None
+    return Certificate(der, details) if der and details else None
+
+
+_PROBES: Final = 4
+"""Questions of the system's own keepalive that may stay unanswered before the connection is lost."""
+
+
+def prepare(stream: ByteStream, *, tcp_keepalive: float | None) -> None:
+    """Do :func:`prepare_socket` with the socket of a stream; no effect on a stream that has none."""
+    raw = stream.extra(SocketAttribute.raw_socket, None)
+    if raw is not None:
+        prepare_socket(raw, tcp_keepalive=tcp_keepalive)
+
+
+def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
+    """Set the options of a TCP socket; no effect on any other. Raises :class:`OSError` for one that is gone.
+
+    Small frames are sent at once: a call must not wait for Nagle's algorithm. After ``tcp_keepalive`` seconds of
+    silence, and as often again, the system asks whether the other end is there; None leaves the system's setting.
+    """
+    if raw.family not in (_socket.AF_INET, _socket.AF_INET6):
+        return
+    # Nagle's algorithm holds a small frame until the last is acknowledged, and the peer delays that by up to 40 ms.
+    raw.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+    if tcp_keepalive is not None:
+        raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
+        seconds = max(1, round(tcp_keepalive))
+        idle = "TCP_KEEPIDLE" if hasattr(_socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # the name on macOS
+        for name, value in ((idle, seconds), ("TCP_KEEPINTVL", seconds), ("TCP_KEEPCNT", _PROBES)):
+            option = getattr(_socket, name, None)  # not every system has all of them
+            if option is not None:
+                raw.setsockopt(_socket.IPPROTO_TCP, option, value)
+
+
+async def end_stream(stream: ByteStream) -> None:
+    """Say that nothing more will be sent, where a byte stream can."""
+    send_eof = getattr(stream, "send_eof", None)
+    if send_eof is not None:
+        await send_eof()
+
+
+async def close_stream(stream: ByteStream, seconds: float) -> None:
+    """Close a byte stream, cancelled or not, within so many seconds.
+
+    What it raises changes nothing, for the connection is over; it may be a user's own, and is logged then.
+    """
+    with anyio.move_on_after(seconds, shield=True):
+        try:
+            await stream.aclose()
+        except LOST:
+            return
+        except BaseException as error:  # noqa: BLE001 - the reason is above
+            let_through(error)
+            _log.exception("closing %s failed", type(stream).__name__)
+
+
+def need_sockets(address: Address) -> None:
+    """Raise :class:`OSError` if this platform has no sockets for ``address``.
+
+    In a browser, sockets can be made and connected but never carry data. Python on Windows has no Unix sockets.
+    """
+    if sys.platform == "emscripten":
+        raise OSError("Python has no sockets in a browser")
+    if isinstance(address, UnixAddress) and not hasattr(_socket, "AF_UNIX"):
+        raise OSError("Python has no Unix sockets on this platform; use host:port")
+
+
+async def lookup(address: TcpAddress) -> list[TcpAddress]:
+    """Return all addresses of a host, in the system's order; raises :class:`ConnectError` when it has none."""
+    try:
+        found = await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        raise ConnectError(f"cannot connect to {address}: {error}") from error
+    # The system has put them in the order of RFC 6724; what is done about the families is up to who asks.
+    return [TcpAddress(str(host), int(port)) for *_, (host, port, *_) in found]
+
+
+def _reason(error: OSError) -> str:
+    """Return the text of the first real cause: anyio groups the failures of several addresses."""
+    cause: BaseException | None = error.__cause__ if error.errno is None else None
+    while isinstance(cause, BaseExceptionGroup):
+        cause = cause.exceptions[0]
+    return str(cause or error)
+
+
+async def listen(
+    address: Address, *, backlog: int = 1_024, reuse_port: bool = False
+) -> tuple[list[Listener[SocketStream]], list[str]]:
+    """Open listeners and return them with the targets that reach them, the chosen port filled in.
+
+    A name may stand for several addresses, so there may be several listeners. The file of a socket that nobody listens
+    on is replaced, any other file is not; our own goes when its listener is closed. Raises :class:`ConfigurationError`
+    when the address cannot be bound. ``reuse_port`` lets others listen there that do the same.
+    """
+    if reuse_port and isinstance(address, UnixAddress):
+        raise ConfigurationError(f"cannot listen on {address} with reuse_port: a Unix socket has no port to share")
+    if reuse_port and not hasattr(_socket, "SO_REUSEPORT"):
+        raise ConfigurationError(f"cannot listen on {address} with reuse_port: this system cannot share ports")
+    try:
+        need_sockets(address)
+        if isinstance(address, UnixAddress):
+            return [await listen_unix(address.path, backlog=backlog)], [str(address)]
+        tcp = await anyio.create_tcp_listener(
+            local_host=address.host, local_port=address.port, backlog=backlog, reuse_port=reuse_port
+        )
+    except OSError as error:
+        raise ConfigurationError(f"cannot listen on {address}: {_reason(error)}") from error
+    except ValueError as error:  # text that is no path for the system
+        raise ConfigurationError(f"cannot listen on {address}: {error}") from error
+    parts: Sequence[Listener[SocketStream]] = getattr(tcp, "listeners", [tcp])
+    return list(parts), targets_of(address, parts)
+
+
+async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream]]:
+    """Return listeners for ``sockets`` that listen already, and are closed with them.
+
+    Raises :class:`ConfigurationError` for what is no such socket.
+    """
+    try:
+        return [await SocketListener.from_socket(raw) for raw in sockets]
+    except (OSError, TypeError, ValueError) as error:
+        raise ConfigurationError(f"cannot listen by the sockets that were given: {error}") from error
+
+
+def targets_of(address: Address, listeners: Sequence[Listener[SocketStream]]) -> list[str]:
+    """Return the targets that reach what listens on ``address``."""
+    if isinstance(address, UnixAddress):
+        return [str(address)]
+    bound = [cast("tuple[str, int]", listener.extra(SocketAttribute.local_address)) for listener in listeners]
+    return list(dict.fromkeys(str(TcpAddress(host, port)) for host, port, *_ in bound))

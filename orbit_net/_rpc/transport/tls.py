@@ -1,0 +1,175 @@
+"""TLS settings of channels and servers."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable  # noqa: TC003 - tools read the annotations of dataclasses
+from dataclasses import dataclass, field, fields
+from typing import Any, ClassVar, Final, Literal, TypeVar
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import OptionalSeconds, optional_seconds, settle
+from orbit_net._rpc.transport.address import split_scheme
+from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net.errors import ConfigurationError
+
+File = str | os.PathLike[str]
+Pem = File | bytes
+"""The path of a PEM file, or its content."""
+
+_CONTENT: Final = re.compile(r"-----(BEGIN|END) |\A\s*(M[A-I]|LS0t)[A-Za-z0-9+/=\s\\]{60,}\Z")
+"""PEM text. Also the base64 of DER or of PEM: it is not usable, but an error must not quote it as a path."""
+
+
+def file_of(source: Pem | None) -> File | None:
+    """Return ``source`` if it is a path, and None if it is content."""
+    return (
+        source if isinstance(source, os.PathLike) or (isinstance(source, str) and not _CONTENT.search(source)) else None
+    )
+
+
+def host_of(server_name: str) -> str:
+    """Return the name for SNI and for the certificate check: without port, brackets or trailing dot (RFC 6066 §3)."""
+    found = re.fullmatch(r"\[(.*)\](?::\d+)?|([^:]*):\d+", server_name)
+    return (server_name if found is None else found[1] or found[2] or "").removesuffix(".")
+
+
+def _check_material(given: TlsConfig | TlsMaterial) -> None:
+    pem = (str, bytes, os.PathLike)
+    for name, kinds in (("certificate", pem), ("private_key", pem), ("ca", pem), ("password", (str, bytes, bytearray))):
+        value: Any = getattr(given, name)
+        if not (value is None or isinstance(value, kinds) or (name == "password" and callable(value))):
+            allowed = "a str" if name == "password" else "a path, or PEM as str or bytes"
+            raise ConfigurationError(f"{name} is of type {type(value).__name__}; it must be {allowed}")
+    if given.certificate is None and (given.private_key is not None or given.password is not None):
+        raise ConfigurationError("private_key and password are of no use without a certificate")
+
+
+def _repr(given: TlsConfig | TlsMaterial) -> str:
+    parts = []
+    for name in (one.name for one in fields(given) if one.repr):
+        value = getattr(given, name)
+        in_memory = name in ("certificate", "private_key") and value is not None and file_of(value) is None
+        parts.append(f"{name}={'<in memory>' if in_memory else repr(value)}")
+    return f"{type(given).__name__}({', '.join(parts)})"
+
+
+@set_module("orbit_net.client")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsMaterial:
+    """The certificate, key and trusted CAs that the ``provider`` of a :class:`TlsConfig` returns.
+
+    The fields are those of :class:`TlsConfig`. Without ``certificate``, the config's own certificate and key are used;
+    without ``ca``, its own ``ca``.
+    """
+
+    certificate: Pem | None = None
+    private_key: Pem | None = None
+    password: str | None = field(default=None, repr=False)
+    ca: Pem | None = field(default=None, repr=False)
+
+    def __post_init__(self) -> None:
+        _check_material(self)
+
+    def __repr__(self) -> str:
+        return _repr(self)
+
+
+@set_module("orbit_net.client")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsConfig:
+    """Certificates and checks of a channel or a server; one object may serve both, as in a node that is both.
+
+    ``certificate``, ``private_key`` and ``ca`` are each the path of a PEM file, or the PEM itself as bytes or str.
+
+    ``certificate`` is our own certificate and then its intermediates, ``private_key`` its key (without it, the key is
+    looked for in ``certificate``), ``password`` that of an encrypted key. A server needs a certificate; a channel only
+    where the server asks for one (mTLS).
+
+    ``ca`` has the trust anchors: roots, intermediates or the peer's own certificate. A channel without it trusts the
+    file that ``GRPC_DEFAULT_SSL_ROOTS_FILE_PATH`` names instead of the system's roots, if it is set.
+    A server that verifies clients must
+    have it, since anyone can get a certificate from a public authority.
+
+    ``provider`` rotates certificates that are not in files. It is a plain function that returns the current
+    :class:`TlsMaterial`, or None for no change. It is called when the channel or server is made, by ``reload()``, and
+    in a worker thread at each poll. If it fails at a poll, a warning is logged and the old certificates stay in use.
+
+    ``client_verification`` is for servers: ``"none"`` asks clients for no certificate, ``"optional"`` checks the one
+    that a client has, ``"required"`` turns away a client that has none.
+
+    ``server_name`` is for channels: the name to ask for (SNI) and to find in the server's certificate, and the
+    ``:authority`` of calls, instead of the host of the target. A port or a trailing dot counts only for ``:authority``.
+
+    ``minimum_version`` is ``"1.2"``, the least that HTTP/2 allows (RFC 9113 §9.2), or ``"1.3"``. ALPN ``h2`` is always
+    offered and required (RFC 9113 §3.3); compression and renegotiation are off, and TLS 1.2 is limited to ciphers with
+    forward secrecy and authenticated encryption (RFC 9113 §9.2.2).
+
+    The files are read when the channel or server is made. They and the provider are polled every ``poll_interval``
+    seconds (5 by default; 0: before each handshake; None: only on ``reload()``). New handshakes use the new
+    certificates, and open connections are not affected.
+
+    Raises :class:`ConfigurationError` for invalid values.
+    """
+
+    _holds_secrets: ClassVar[bool] = True
+
+    certificate: Pem | None = None
+    private_key: Pem | None = None
+    password: str | None = field(default=None, repr=False)
+    ca: Pem | None = field(default=None, repr=False)
+    provider: Callable[[], TlsMaterial | None] | None = field(default=None, repr=False)
+    client_verification: Literal["none", "optional", "required"] = "none"
+    server_name: str | None = None
+    minimum_version: Literal["1.2", "1.3"] = "1.2"
+    poll_interval: OptionalSeconds = optional_seconds(5.0)
+
+    def __post_init__(self) -> None:
+        _check_material(self)
+        if self.provider is not None and not callable(self.provider):
+            raise ConfigurationError(f"provider is of type {type(self.provider).__name__}; it must be a function")
+        _one_of("client_verification", self.client_verification, ("none", "optional", "required"))
+        _one_of("minimum_version", self.minimum_version, ("1.2", "1.3"))
+        name = self.server_name
+        if name is not None and (
+            not host_of(name)
+            or name.startswith(".")
+            or not (name.isascii() and name.isprintable())
+            or set(name) & set(" /@")
+        ):
+            raise ConfigurationError(f"server_name is {name!r}; it must be a host name or an address, in ASCII")
+        settle(self, "poll_interval", zero=True, optional=True, endless=True)
+
+    @property
+    def files(self) -> tuple[File, ...]:
+        """The files that this names."""
+        return tuple(file for file in map(file_of, (self.certificate, self.private_key, self.ca)) if file is not None)
+
+    def __repr__(self) -> str:
+        return _repr(self)
+
+
+def _one_of(name: str, value: str, allowed: tuple[str, ...]) -> None:
+    if value not in allowed:
+        raise ConfigurationError(f"{name} is {value!r}; it must be one of {', '.join(map(repr, allowed))}")
+
+
+Given = TypeVar("Given")
+
+
+def tls_for(target: str, tls: Given | None) -> Given | TlsConfig | None:
+    """Return what to use for a target: ``https://`` means TLS, ``http://`` forbids it, any other form leaves it open.
+
+    ``tls`` is a :class:`TlsConfig`, or what was made of one.
+
+    Raises :class:`ConfigurationError` for a contradiction.
+    """
+    scheme, rest = split_scheme(target)
+    # ``https:8080`` is a host that is called https, and its port.
+    if not rest.startswith("//"):
+        return tls
+    if scheme == "http" and tls is not None:
+        shown = without_credentials(target)
+        raise ConfigurationError(f"the target {shown!r} asks for plain text, and tls is given: use https://")
+    return TlsConfig() if scheme == "https" and tls is None else tls

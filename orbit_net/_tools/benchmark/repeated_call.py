@@ -1,0 +1,124 @@
+"""One call after the other of one method, with messages that were encoded before."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import count, cycle, islice
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+from grpclib.const import Cardinality
+
+from orbit_net._base.aio.backend import clock
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import OptionalSeconds, Seconds, bad, optional_seconds, seconds, settle, whole
+from orbit_net._rpc.client.unary_call import reply_to
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping, Sequence
+
+    from orbit_net.client import Channel, ClientStream, MetadataLike
+
+
+@set_module("orbit_net.benchmark")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StreamLimits:
+    """How long a call with a stream is, where the messages and the server do not say so.
+
+    ``messages`` are sent in a call, the given ones again and again if need be, or received where only the server
+    streams; no message is sent after ``duration`` seconds, and none received where only the server streams. Leaving
+    such a call early is no error. ``interval`` seconds pass between two messages that are sent.
+    """
+
+    messages: int | None = None
+    duration: OptionalSeconds = optional_seconds(None)
+    interval: Seconds = seconds(0.0)
+
+    def __post_init__(self) -> None:
+        whole("StreamLimits.messages", self.messages, 1, optional=True)
+        settle(self, "duration", optional=True)
+        settle(self, "interval", zero=True)
+
+
+@set_module("orbit_net.benchmark")
+class RepeatedCall:
+    """Makes calls for :class:`~orbit_net.benchmark.Run`, on as many connections as there are ``channels``.
+
+    Their codec takes ``bytes`` as they are. A unary call, or one whose replies alone are a stream, sends the next of
+    ``messages``, and begins anew after the last; a call that streams its requests sends all of them. A call may take
+    ``timeout`` seconds. What the service config says of retries is left out: each call is one attempt.
+    """
+
+    def __init__(
+        self,
+        channels: Sequence[Channel],
+        path: str,
+        cardinality: Cardinality,
+        messages: Sequence[bytes],
+        *,
+        timeout: float | None = 20.0,
+        metadata: MetadataLike | None = None,
+        limits: StreamLimits | None = None,
+    ) -> None:
+        if not channels:
+            raise bad("channels", channels, "at least one")
+        if not messages and not cardinality.value[0]:
+            raise ConfigurationError(f"{path} takes one message, and there is none")
+        self._channels = channels
+        self._path = path
+        self._cardinality = cardinality
+        self._messages = messages
+        self._options: dict[str, Any] = {"timeout": timeout, "metadata": metadata, "retry": False}
+        self._limits = limits or StreamLimits()
+        self._call = getattr(self, _CALLS[cardinality])
+
+    async def __call__(self, caller: int, number: int) -> None:
+        """Make a call to its end. Raises :class:`~orbit_net.errors.RpcError` unless that is OK."""
+        channel = self._channels[caller % len(self._channels)]
+        await self._call(channel.request(self._path, self._cardinality, bytes, bytes, **self._options), number)
+
+    def _message(self, number: int) -> bytes:
+        return self._messages[number % len(self._messages)]
+
+    async def _unary(self, call: ClientStream[bytes, bytes], number: int) -> None:
+        await reply_to(call, self._message(number))
+
+    async def _client_stream(self, call: ClientStream[bytes, bytes], _: int) -> None:
+        await call.reply_to(self._requests())
+
+    async def _server_stream(self, call: ClientStream[bytes, bytes], number: int) -> None:
+        most = self._limits.messages
+        async with call:
+            with anyio.move_on_after(self._limits.duration):
+                await call.send_message(self._message(number), end=True)
+                for received in count(1):
+                    if await call.recv_message() is None or received == most:
+                        break
+
+    async def _full_duplex(self, call: ClientStream[bytes, bytes], _: int) -> None:
+        async with call:
+            await call.send_request()
+            call.start_sender(self._requests())
+            while await call.recv_message() is not None:
+                pass
+
+    async def _requests(self) -> AsyncIterator[bytes]:
+        now, limits = clock(), self._limits
+        until = None if limits.duration is None else now() + limits.duration
+        repeated = limits.messages is not None or until is not None
+        messages = cycle(self._messages) if repeated else iter(self._messages)
+        for place, message in enumerate(islice(messages, limits.messages)):
+            if place and limits.interval:
+                await anyio.sleep(limits.interval)
+            if until is not None and now() >= until:
+                return
+            yield message
+
+
+_CALLS: Final[Mapping[Cardinality, str]] = {
+    Cardinality.UNARY_UNARY: "_unary",
+    Cardinality.STREAM_UNARY: "_client_stream",
+    Cardinality.UNARY_STREAM: "_server_stream",
+    Cardinality.STREAM_STREAM: "_full_duplex",
+}

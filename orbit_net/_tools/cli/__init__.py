@@ -1,0 +1,51 @@
+"""The command ``orbit-net``."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING
+
+from orbit_net._base.extras import install_command
+from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.encoding import tolerate_any_output
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["main"]
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command with these arguments, by default the process's, and return its exit status.
+
+    0: done; 1: not done, with the reason on standard error; 2: the arguments make no sense (``gen`` and ``codec`` raise
+    it as SystemExit); others as the command's help says.
+    """
+    if arguments is None:
+        _leave_out_directory()
+        arguments = sys.argv[1:]
+    tolerate_any_output()
+    command = COMMANDS.get(arguments[0]) if arguments else None
+    if command is None or not command.is_plain:
+        try:
+            from orbit_net._tools.cli.command_group import run  # noqa: PLC0415 - it needs the extra, and generators do not
+        except ModuleNotFoundError as error:
+            if command is not None:
+                text = f"orbit-net {arguments[0]}: {error.name} is missing: {install_command('cli')}"
+                print(text, file=sys.stderr)
+                return 1
+        else:
+            return run(arguments)
+    from orbit_net._tools.cli.plain import run as run_plain  # noqa: PLC0415 - a probe has no time to load what it does not use
+
+    return run_plain(arguments)
+
+
+def _leave_out_directory() -> None:
+    """Import nothing more from the working directory, where ``python -m`` looks first: others may have filled it."""
+    try:
+        here = os.getcwd()
+    except FileNotFoundError:  # it was removed, and has nothing to import
+        return
+    sys.path[:] = [path for path in sys.path if path and os.path.realpath(path) != here]

@@ -1,0 +1,94 @@
+"""``orbit-net backup``: a consistent online backup of a whole cluster."""
+
+import json as json_format
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import anyio
+import typer
+
+from orbit_net._cluster.node.homes.backup import BackupWriter
+from orbit_net._cluster.node.homes.core import names
+from orbit_net._tools.cli.backup_files import Progress, as_line, read_file, replacing, summary
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.homes import ask_homes, survey
+from orbit_net._tools.cli.parameters import Json
+from orbit_net.proto.orbit.node import BackupRequest, StatePart
+from orbit_net.proto.orbit.node.services import HomesServiceStub
+
+if TYPE_CHECKING:
+    from orbit_net.client import ClientStream
+
+
+_STEPS: Final = 3
+"""Steps of ``HomesService.Backup`` that all nodes must finish before any of them resumes."""
+_SILENCE: Final = 30.0
+"""Seconds that a node may take for its next message."""
+
+
+def run(
+    target: ClusterTarget,
+    file: Annotated[Path, typer.Argument(metavar="FILE", show_default=False)],
+    *,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Save the transactional state and Raft's state of a running cluster, as they are at one moment.
+
+    Every node that stores transactional state must be up. New transactions wait until the nodes have copied it in
+    memory. FILE is replaced only by a complete backup that was verified. 'orbit-net snapshot restore' restores it.
+
+    Example::
+
+        orbit-net backup --plaintext localhost:50051 cluster.backup
+    """
+    with replacing(file) as writing:
+        writer = BackupWriter(writing)
+        has_raft = anyio.run(_save, target, writer, connection)
+        writer.finish()
+        writing.flush()
+        backup = read_file(Path(writing.name))
+        if has_raft and backup.raft is None:
+            raise Failure("Raft had no leader during the backup: check 'orbit-net status', and repeat the command")
+    known = summary(backup) | {"size": writer.size}
+    print(json_format.dumps({"file": str(file), **known}) if json else f"Backup saved at {file}: {as_line(known)}")
+
+
+async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions) -> bool:
+    """Write the parts of all nodes; return whether the cluster has Raft."""
+    first = await ask_homes(target, connection)
+    running = await survey(first, connection)
+    if missing := {home.node for home in first.view.homes.values()} - running.keys():
+        raise Failure(f"a backup needs every node that stores a shard; no answer from {names(missing)}")
+    async with AsyncExitStack() as stack:
+        streams = []
+        for node in running:
+            channel = await stack.enter_async_context(any_member(first.addresses[node], connection))
+            streams.append(
+                await stack.enter_async_context(HomesServiceStub(channel, **connection.for_calls()).backup())
+            )
+        for step in range(_STEPS + 1):
+            for stream in streams:
+                await stream.send_message(BackupRequest(), end=step == _STEPS)
+            for stream in streams if step < _STEPS else ():
+                if await _receive(stream) is None:
+                    raise Failure("a node ended the backup early")
+        snapshots = 0
+        with Progress("saving") as progress:
+            for stream in streams:
+                while (part := await _receive(stream)) is not None:
+                    snapshots += part.raft is not None
+                    # If the leader changed meanwhile there are two snapshots, and either is right.
+                    if snapshots < 2 or part.view is not None or part.records:
+                        writer.add(part)
+                        progress.update(writer.size)
+    return first.raft
+
+
+async def _receive(stream: "ClientStream[BackupRequest, StatePart]") -> StatePart | None:
+    with anyio.move_on_after(_SILENCE):
+        return await stream.recv_message()
+    raise Failure(f"the backup timed out: a node sent nothing for {_SILENCE:g} s")

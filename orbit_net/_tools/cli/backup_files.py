@@ -1,0 +1,91 @@
+"""Options, file handling and progress output shared by the commands that write and read backups."""
+
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, BinaryIO, Self
+
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._cluster.node.homes.backup import Backup, read_any_backup
+from orbit_net._cluster.node.sources import FILE_VARIABLE
+from orbit_net._cluster.wal import LocalFiles
+from orbit_net._cluster.wal.files import full_sync
+from orbit_net._tools.cli.failure import Failure
+
+ConfigFile = Annotated[
+    Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")
+]
+Bump = Annotated[
+    int,
+    typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision, so that it does not go down."),
+]
+
+
+class Progress:
+    """A line on standard error that counts bytes, if that is a terminal."""
+
+    def __init__(self, action: str) -> None:
+        self._action = printable(action)
+
+    def __enter__(self) -> Self:
+        self._show(self._action)
+        return self
+
+    def __exit__(self, *details: object) -> None:
+        self._show("\n")
+
+    def update(self, size: int) -> None:
+        """Show the number of bytes so far."""
+        self._show(f"\r{self._action}: {size / 1e6:.1f} MB")
+
+    def _show(self, text: str) -> None:
+        if sys.stderr.isatty():
+            print(text, end="", file=sys.stderr, flush=True)
+
+
+@contextmanager
+def replacing(file: Path) -> Iterator[BinaryIO]:
+    """Give a temporary file, private to the user, that durably replaces ``file`` if the block succeeds."""
+    part = file.with_name(f"{file.name}.part")
+    try:
+        with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
+            yield writing
+            writing.flush()
+            full_sync(writing.fileno())
+        part.replace(file)
+        LocalFiles().sync_directory(file.absolute().parent)
+    except ConnectionError:
+        raise
+    except OSError as error:
+        raise Failure(f"{file} cannot be written: {error.strerror or error}") from error
+    finally:
+        part.unlink(missing_ok=True)
+
+
+def read_file(file: Path) -> Backup:
+    """Verify and read a backup. Raises :class:`Failure` and :class:`DecodeError`."""
+    try:
+        with Progress("verifying") as progress:
+            return read_any_backup(file, progress.update)
+    except OSError as error:
+        raise Failure(f"{file} cannot be read: {error.strerror or error}") from error
+
+
+def summary(backup: Backup) -> dict[str, int]:
+    """Return the figures of a backup."""
+    known: dict[str, int] = {}
+    if (keyspace := backup.keyspace) is not None:
+        keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)
+        known |= {"revision": keyspace.revision, "keys": keys, "leases": leases}
+    if backup.sections:
+        known |= {"shards": len(backup.shards), "states": sum(len(section.states) for section in backup.sections)}
+    return known
+
+
+def as_line(figures: Mapping[str, object]) -> str:
+    """Return names and values as one line."""
+    return ", ".join(f"{name} {value}" for name, value in figures.items())

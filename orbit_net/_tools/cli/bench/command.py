@@ -1,0 +1,185 @@
+"""The command ``orbit-net bench``."""
+
+import json as json_format
+import time
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import anyio
+import typer
+from rich.console import Console
+
+from orbit_net._tools.cli.bench.page import page
+from orbit_net._tools.cli.bench.progress import show_progress
+from orbit_net._tools.cli.bench.report import BenchmarkReport
+from orbit_net._tools.cli.bench.summary import summary_lines
+from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.encoding import is_unicode_output
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.option import option
+from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net._tools.cli.requests import requests_in
+from orbit_net._tools.cli.schema import DescribedMethod, SchemaOptions, find_method, open_schema
+from orbit_net._tools.cli.schema.message_formats import JsonFormat
+from orbit_net._tools.cli.signals import stopping
+from orbit_net._tools.cli.wire_codec import WireCodec
+from orbit_net.benchmark import LoadSettings, RepeatedCall, Run, StreamLimits
+from orbit_net.client import Channel
+
+
+class ReportFormat(StrEnum):
+    """What a report is written as."""
+
+    SUMMARY = "summary"
+    JSON = "json"
+    HTML = "html"
+
+
+_ENDINGS = {".json": ReportFormat.JSON, ".html": ReportFormat.HTML, ".htm": ReportFormat.HTML}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadOptions:
+    """How much is asked of the server; spelled as ghz does."""
+
+    concurrency: int = option(50, "callers at once (default: 50)", "-c", "--concurrency", metavar="NUMBER")
+    total: int | None = option(None, "calls in all (default: 200 unless -z ends it)", "-n", "--total", metavar="NUMBER")
+    duration: float | None = option(None, "begin no call later than that", "-z", "--duration", metavar="SECONDS")
+    rps: float | None = option(None, "calls a second that are due, answered or not", "-r", "--rps", metavar="RATE")
+    connections: int = option(1, "connections that the callers share (default: 1)", metavar="NUMBER")
+    timeout: float = option(20.0, "how long a call may take (default: 20)", "-t", "--timeout", metavar="SECONDS")
+    count_errors: bool = option(False, "count the latencies of failed calls, too")
+    stream_call_count: int | None = option(None, "messages in a call that streams", metavar="NUMBER")
+    stream_call_duration: float | None = option(None, "end a call that streams after that", metavar="SECONDS")
+    stream_interval: float = option(0.0, "pause between the messages of a call (default: none)", metavar="SECONDS")
+
+    def load(self) -> LoadSettings:
+        """Return the load; raises :class:`ConfigurationError` for one that makes no sense."""
+        return LoadSettings(concurrency=self.concurrency, total=self.total, duration=self.duration, rate=self.rps)
+
+    def limits(self) -> StreamLimits:
+        """Return how long a call with a stream is; raises as :meth:`load`."""
+        return StreamLimits(
+            messages=self.stream_call_count, duration=self.stream_call_duration, interval=self.stream_interval
+        )
+
+
+def run(
+    target: Target,
+    method: Annotated[str, typer.Argument(metavar="METHOD", help="package.Service/Method")],
+    *,
+    data: Annotated[
+        str | None, typer.Option("-d", "--data", metavar="DATA", help="The requests: JSON, @FILE, or - to read them.")
+    ] = None,
+    load: LoadOptions,
+    output: Annotated[
+        Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write it there, too: .html, .json or text.")
+    ] = None,
+    format: Annotated[  # noqa: A002 - the name of the option
+        ReportFormat, typer.Option("-O", "--format", help="What to print.")
+    ] = ReportFormat.SUMMARY,
+    schema: SchemaOptions,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Put load on a server, and measure how well it bears it.
+
+    Several requests, one JSON document after the other, are sent in turn; a method that takes a stream is sent all of
+    them in each call. Ctrl-C ends it with the report so far.
+
+    Without --rps each caller waits for an answer before it asks again. With --rps calls are due at that rate, and their
+    latency counts from then: a server that stands still is not flattered by callers that wait for it.
+
+    Example::
+
+        orbit-net bench --plaintext localhost:50051 greeter.Greeter/Say -d '{"name": "Ada"}' -c 20 -n 10000
+        orbit-net bench --plaintext localhost:50051 greeter.Greeter/Say -z 30 --rps 500 -o report.html
+    """
+    report = anyio.run(_measure, target, method, data, load, schema, connection)
+    if output is not None:  # first: whoever reads what is printed may have enough after some lines
+        _write(report, output)
+    _print(report, ReportFormat.JSON if json else format)
+
+
+async def _measure(
+    target: str, name: str, data: str | None, options: LoadOptions, files: SchemaOptions, connection: ConnectionOptions
+) -> BenchmarkReport:
+    load, limits = options.load(), options.limits()
+    if not 1 <= options.connections <= load.concurrency:
+        raise Failure(f"--connections is {options.connections}; there are {load.concurrency} callers to use them", 2)
+    async with AsyncExitStack() as stack:
+        channels = [open_channel(target, connection, codec=WireCodec()) for _ in range(options.connections)]
+        for channel in channels:
+            await connect(await stack.enter_async_context(channel))
+        method, messages = await _requests(channels[0], name, data, files, connection)
+        metadata = connection.for_calls().get("metadata")
+        caller = RepeatedCall(
+            channels,
+            method.path,
+            method.cardinality,
+            messages or [b""] * (not method.cardinality.client_streaming),
+            timeout=options.timeout,
+            metadata=metadata,
+            limits=limits,
+        )
+        run = Run(load, caller)
+        began, used = datetime.now().astimezone(), time.process_time()
+        async with stopping() as scope:
+            with anyio.move_on_after(connection.max_time) as limit, show_progress(run) as progress:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(progress)
+                    await run.run()
+                    tasks.cancel_scope.cancel()
+        busy = (time.process_time() - used) / run.elapsed if run.elapsed else 0.0
+    return BenchmarkReport(
+        run=run,
+        target=target,
+        method=method.path,
+        connections=len(channels),
+        began=began,
+        is_interrupted=scope.cancel_called or limit.cancelled_caught,
+        count_errors=options.count_errors,
+        busy=busy,
+    )
+
+
+async def _requests(
+    channel: Channel, name: str, data: str | None, files: SchemaOptions, connection: ConnectionOptions
+) -> tuple[DescribedMethod, list[bytes]]:
+    """Return the method and its requests, encoded once for all calls."""
+    schema = open_schema(files, channel, connection.for_calls())
+    method = await find_method(schema, name)
+    requests = requests_in(data, method.request_type, JsonFormat(schema))
+    return method, [request.SerializeToString() async for request in requests]
+
+
+def _print(report: BenchmarkReport, form: ReportFormat) -> None:
+    if form is ReportFormat.SUMMARY:
+        console = Console(highlight=False)
+        for line in summary_lines(report):
+            console.print(line, soft_wrap=True)
+    else:
+        text = _text(report, form)  # only a page has characters beyond ASCII, and it declares UTF-8
+        print(text if is_unicode_output() else text.encode("ascii", "xmlcharrefreplace").decode())
+
+
+def _text(report: BenchmarkReport, form: ReportFormat) -> str:
+    match form:
+        case ReportFormat.JSON:
+            return json_format.dumps(report.document())
+        case ReportFormat.HTML:
+            return page(report)
+        case ReportFormat.SUMMARY:
+            return "\n".join(line.plain for line in summary_lines(report))
+
+
+def _write(report: BenchmarkReport, output: Path) -> None:
+    form = _ENDINGS.get(output.suffix.lower(), ReportFormat.SUMMARY)
+    try:
+        output.write_text(f"{_text(report, form)}\n", encoding="utf-8")
+    except OSError as error:
+        raise Failure(f"{output} cannot be written: {error.strerror}") from error

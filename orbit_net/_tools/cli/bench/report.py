@@ -1,0 +1,128 @@
+"""What a benchmark has come to, before anybody knows how it is shown."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.log.escape import printable
+from orbit_net._tools.cli.figures import count, latency
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from datetime import datetime
+
+    from orbit_net.benchmark import Latencies, Run
+
+
+PERCENTAGES: Final = (10, 25, 50, 75, 90, 95, 99, 99.9)
+"""Those of ghz, and one more: the slowest of a thousand calls is what a page of many calls waits for."""
+_BARS: Final = 12
+_BUSY: Final = 0.9
+"""Of one processor: a client that uses more has no time left to measure in."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BenchmarkReport:
+    """A run that has ended, and where it went."""
+
+    run: Run
+    target: str
+    method: str
+    connections: int
+    began: datetime
+    is_interrupted: bool = False
+    count_errors: bool = False
+    """Whether latencies are those of all calls, and not only of those that were answered with OK."""
+    busy: float = 0.0
+    """How much of a processor this client has used."""
+
+    @property
+    def latencies(self) -> Latencies:
+        """How long calls took."""
+        return self.run.results.latencies_of(errors=self.count_errors)
+
+    @property
+    def rate(self) -> float:
+        """Calls that have ended, whatever their status, in a second."""
+        elapsed = self.run.elapsed
+        return self.run.results.count / elapsed if elapsed else 0.0
+
+    @property
+    def statuses(self) -> list[tuple[str, int]]:
+        """How many calls ended with each status, the most frequent first."""
+        found = [(status.name, latencies.count) for status, latencies in self.run.results.latencies.items()]
+        return sorted(found, key=lambda pair: -pair[1])
+
+    @property
+    def errors(self) -> list[tuple[str, str, int]]:
+        """The status, the text and the number of each error, the most frequent first."""
+        return [
+            (status.name, printable(text), number) for (status, text), number in self.run.results.errors.most_common()
+        ]
+
+    @property
+    def percentiles(self) -> Sequence[tuple[float, float]]:
+        """Seconds that so many of a hundred calls took at most; nothing without a call that counts."""
+        found = self.latencies.quantiles([percentage / 100 for percentage in PERCENTAGES])
+        return list(zip(PERCENTAGES, found, strict=False))
+
+    def notes(self) -> Iterator[str]:
+        """Say what the numbers do not."""
+        run = self.run
+        if self.is_interrupted:
+            yield "It was interrupted: this is what there was until then."
+        if run.never_made:
+            yield (
+                f"{count(run.never_made)} more calls were due, and every caller was still waiting for an answer: "
+                "users would have waited longer than these latencies say."
+            )
+        if run.waiting:
+            yield f"{count(len(run.waiting))} calls had no answer yet, one of them for {latency(max(run.waiting))}."
+        if self.busy > _BUSY:
+            yield (
+                f"This client used {self.busy:.0%} of a processor: it may be what was measured, and not the server. "
+                "Run several, or ask for fewer calls with --rps."
+            )
+
+    def document(self) -> dict[str, Any]:
+        """Return it for JSON, with the names and the units (nanoseconds) of ghz, and some more."""
+        run, latencies = self.run, self.latencies
+        load = run.load
+        return {
+            "date": self.began.isoformat(timespec="seconds"),
+            "endReason": "cancel" if self.is_interrupted else "normal",
+            "options": {
+                "host": self.target,
+                "call": self.method,
+                "concurrency": load.concurrency,
+                "connections": self.connections,
+                "total": load.total,
+                "duration": None if load.duration is None else _nanoseconds(load.duration),
+                "rps": load.rate,
+                "count-errors": self.count_errors,
+            },
+            "count": run.results.count,
+            "total": _nanoseconds(run.elapsed),
+            "rps": self.rate,
+            "average": _nanoseconds(latencies.average),
+            "fastest": _nanoseconds(latencies.shortest if latencies.count else 0.0),
+            "slowest": _nanoseconds(latencies.longest),
+            "statusCodeDistribution": dict(self.statuses),
+            "errorDistribution": {f"{status}: {text}": number for status, text, number in self.errors},
+            "latencyDistribution": [
+                {"percentage": percentage, "latency": _nanoseconds(seconds)} for percentage, seconds in self.percentiles
+            ],
+            "histogram": [
+                {"mark": bar.limit, "count": bar.count, "frequency": bar.count / latencies.count}
+                for bar in latencies.bars(_BARS)
+            ],
+            "neverMade": run.never_made,
+            "unanswered": len(run.waiting),
+            "clientBusy": self.busy,
+            "notes": list(self.notes()),
+        }
+
+
+def _nanoseconds(seconds: float) -> int:
+    return round(seconds * 1e9)

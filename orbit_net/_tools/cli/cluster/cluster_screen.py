@@ -1,0 +1,153 @@
+"""The screen of a whole cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._tools.cli.cluster.table import Cell, Column, Row, Screen, TextTable, Tone
+from orbit_net._tools.cli.figures import age, count, latency, rate
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures
+    from orbit_net._tools.cli.cluster.overview import NodeFigures, Overview
+    from orbit_net._tools.cli.cluster.totals import Traffic
+
+
+TRAFFIC: Final = (
+    Column("CALLS/S", is_number=True),
+    Column("ERRORS/S", is_number=True),
+    Column("MEDIAN", is_number=True, spare=6),
+    Column("99 %", is_number=True),
+)
+"""The columns of :func:`traffic`."""
+
+_NODES: Final = (
+    Column("NODE"),
+    Column("STATE"),
+    Column("ROLE"),
+    Column("TERM", is_number=True, spare=3),
+    Column("TO APPLY", is_number=True, spare=4),
+    Column("BEHIND", is_number=True),
+    *TRAFFIC,
+    Column("ACTORS", is_number=True, spare=1),
+    Column("INVOKED/S", is_number=True, spare=3),
+    Column("IN DOUBT", is_number=True, spare=2),
+    Column("UP", is_number=True, spare=5),
+)
+_LINKS: Final = (Column("FROM"), Column("TO"), Column("STATE"), Column("BREAKER"), *TRAFFIC)
+_ACTORS: Final = (
+    Column("TYPE"),
+    Column("ACTIVE", is_number=True),
+    Column("NODES", is_number=True),
+    Column("CALLS/S", is_number=True),
+    Column("FAILED/S", is_number=True),
+)
+_STATES: Final = {"serving": Tone.GOOD, "ready": Tone.GOOD, "transient failure": Tone.BAD, "idle": Tone.PLAIN}
+_BREAKERS: Final = {"closed": Tone.GOOD, "open": Tone.BAD}
+
+
+def cluster_screen(overview: Overview, *, sort: int = 0, is_reversed: bool = False) -> Screen:
+    """Return the nodes in the order of a column, what is wrong with them, their links, and their actors by type."""
+    nodes = TextTable("", _NODES, [Row(_node(node), node.target) for node in overview.nodes])
+    return Screen(
+        list(_heading(overview)),
+        [
+            nodes.sorted_by(sort, is_reversed=is_reversed),
+            TextTable("TROUBLE", (Column("NODE"), Column("WHAT")), list(_troubles(overview.nodes))),
+            TextTable("LINKS", _LINKS, [Row(_link(link)) for link in overview.links]),
+            TextTable("ACTORS", _ACTORS, [Row(_actor(actor)) for actor in overview.actors]),
+        ],
+    )
+
+
+def _heading(overview: Overview) -> Iterator[Cell]:
+    nodes = overview.nodes
+    yield Cell(f"{len(nodes)} node{'s' * (len(nodes) != 1)}")
+    silent = sum(not node.answers for node in nodes)
+    if silent:
+        yield Cell(f"{silent} without an answer", tone=Tone.BAD)
+    if overview.leader is not None:
+        yield Cell(f"{overview.leader} leads in term {overview.term}")
+    elif any(node.role is not None for node in nodes):
+        yield Cell("no leader", tone=Tone.BAD)
+    doubts = sum(node.in_doubt or 0 for node in nodes)
+    if doubts:
+        yield Cell(f"{count(doubts)} transactions in doubt", tone=Tone.WARNING)
+
+
+def number(value: int | None, tone: Tone = Tone.PLAIN) -> Cell:
+    """Return a cell with a count; ``tone`` is for what should be none."""
+    return Cell(count(value), value, tone if value else Tone.PLAIN)
+
+
+def traffic(found: Traffic) -> list[Cell]:
+    """Return the cells of :data:`TRAFFIC`."""
+    return [
+        Cell(rate(found.calls), found.calls),
+        Cell(rate(found.errors), found.errors, Tone.BAD if found.errors else Tone.PLAIN),
+        Cell(latency(found.median), found.median),
+        Cell(latency(found.slow), found.slow),
+    ]
+
+
+def state(text: str) -> Cell:
+    """Return the cell of what a node or a connection is doing."""
+    return Cell(text, text, _STATES.get(text, Tone.WARNING))
+
+
+def silence(failure: str, seconds: float, *, was_heard: bool) -> Cell:
+    """Return what is said of a node that does not answer: for how long is known only if it ever has."""
+    since = f"no answer for {age(seconds)}" if was_heard else f"no answer in {age(seconds)} of asking"
+    return Cell(f"{since}: {failure}", tone=Tone.BAD)
+
+
+def breaker(text: str) -> Cell:
+    """Return the cell of a circuit breaker; empty where there is none."""
+    return Cell(text, text, _BREAKERS.get(text, Tone.WARNING))
+
+
+def _node(node: NodeFigures) -> list[Cell]:
+    name = Cell(node.name, node.name)
+    if not node.answers:
+        return [name, Cell("no answer", "no answer", Tone.BAD), *[Cell("")] * (len(_NODES) - 2)]
+    trouble = "not ready" if node.not_ready else "degraded" if node.degraded else ""
+    return [
+        name,
+        Cell(trouble, trouble, Tone.WARNING) if trouble else state(node.phase),
+        Cell(node.role or "", node.role, Tone.GOOD if node.role == "leader" else Tone.PLAIN),
+        number(node.term),
+        number(node.apply_lag, Tone.WARNING),
+        number(node.replication_lag, Tone.WARNING),
+        *traffic(node.traffic),
+        number(node.actors),
+        Cell(rate(node.invocations), node.invocations),
+        number(node.in_doubt, Tone.WARNING),
+        Cell(age(node.uptime), node.uptime),
+    ]
+
+
+def _troubles(nodes: Sequence[NodeFigures]) -> Iterator[Row]:
+    for node in nodes:
+        if not node.answers:
+            yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
+        for reason in (*node.not_ready, *node.degraded, *node.slow_turns):
+            yield Row([Cell(node.name), Cell(reason, tone=Tone.WARNING)])
+        if node.in_doubt:
+            text = f"{count(node.in_doubt)} transactions in doubt, the oldest for {age(node.oldest_in_doubt)}"
+            yield Row([Cell(node.name), Cell(text, tone=Tone.WARNING)])
+
+
+def _link(link: LinkFigures) -> list[Cell]:
+    return [Cell(link.node), Cell(link.target), state(link.state), breaker(link.breaker), *traffic(link.traffic)]
+
+
+def _actor(actor: ActorFigures) -> list[Cell]:
+    return [
+        Cell(actor.type),
+        number(actor.active),
+        number(actor.nodes),
+        Cell(rate(actor.invocations)),
+        Cell(rate(actor.failures), tone=Tone.BAD if actor.failures else Tone.PLAIN),
+    ]

@@ -1,0 +1,154 @@
+"""What the reports of a cluster's nodes come to, in numbers: for the screen, and for programs as JSON."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from math import isfinite
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._tools.cli.cluster.activity import actors_of, links_of, totals_of
+from orbit_net._tools.cli.cluster.totals import Totals, Traffic
+from orbit_net.proto.orbit.node import NodePhase
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures
+    from orbit_net._tools.cli.cluster.sighting import Sighting
+    from orbit_net.proto.orbit.node import GetReportResponse, RaftReport
+
+
+_OPERATORS: Final = "orbit.node.OperatorService/"
+"""We ask by it ourselves: an idle node would never seem to be idle."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeFigures:
+    """A node; None stands for what it does not tell, or has not."""
+
+    name: str
+    target: str
+    answers: bool
+    failure: str = ""
+    """Why it does not answer."""
+    silent: float = 0.0
+    """Seconds since it was heard of last; or, if it never was, since it was asked first."""
+    was_heard: bool = False
+    """Whether it has ever answered here."""
+    phase: str = ""
+    not_ready: Sequence[str] = ()
+    slow_turns: Sequence[str] = ()
+    degraded: Sequence[str] = ()
+    """Why transactional state is unavailable."""
+    uptime: float | None = None
+    role: str | None = None
+    term: int | None = None
+    apply_lag: int | None = None
+    """Entries that are committed and that its state machine has not seen."""
+    replication_lag: int | None = None
+    """Entries of the leader that it is not known to have."""
+    traffic: Traffic = field(default_factory=Traffic)
+    actors: int | None = None
+    invocations: float | None = None
+    """Of its actors, in a second; they come over streams, so they are no calls of their own."""
+    in_doubt: int | None = None
+    oldest_in_doubt: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Overview:
+    """A cluster."""
+
+    nodes: Sequence[NodeFigures]
+    leader: str | None
+    """Who leads in the newest term that a node tells of, by what any node of that term says."""
+    term: int | None
+    links: Sequence[LinkFigures]
+    actors: Sequence[ActorFigures]
+
+
+def overview(sightings: Iterable[Sighting], now: float) -> Overview:
+    """Return the numbers of a cluster; ``now`` is of the clock of the sightings."""
+    sightings = list(sightings)
+    heard = [(sighting, sighting.report) for sighting in sightings if sighting.report is not None and sighting.answers]
+    rafts = [report.raft for _, report in heard if report.raft is not None]
+    # One that was cut off may still take itself for the leader, in a term that has passed.
+    term = max((raft.term for raft in rafts), default=None)
+    newest = [raft for raft in rafts if raft.term == term]
+    leading = next((raft for raft in newest if raft.role == "leader"), None)
+    return Overview(
+        nodes=[_node(sighting, leading, now) for sighting in sightings],
+        leader=next((raft.leader for raft in newest if raft.leader), None),
+        term=term,
+        links=[link for sighting, _ in heard for link in links_of(sighting)],
+        actors=actors_of(sighting for sighting, _ in heard),
+    )
+
+
+def known(seconds: float) -> float | None:
+    """Return a time that a node tells, None if it is no number of seconds."""
+    return seconds if isfinite(seconds) else None
+
+
+def _node(sighting: Sighting, leading: RaftReport | None, now: float) -> NodeFigures:
+    report = sighting.report
+    if report is None or not sighting.answers:
+        return NodeFigures(
+            name=sighting.name,
+            target=sighting.target,
+            answers=False,
+            failure=sighting.failure or "not asked yet",
+            silent=max(0.0, now - sighting.since),
+            was_heard=report is not None,
+        )
+    figures = NodeFigures(
+        name=sighting.name,
+        target=sighting.target,
+        answers=True,
+        was_heard=True,
+        phase=phase_name(report.phase),
+        not_ready=report.not_ready,
+        slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
+        degraded=report.degraded,
+        uptime=known(report.uptime),
+        traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
+        actors=sum(actor.active for actor in report.actors),
+        invocations=None if sighting.interval is None else sum(one.invocations or 0.0 for one in actors_of([sighting])),
+    )
+    # A message is false when all in it is nothing, so "is not None" everywhere.
+    if (raft := report.raft) is not None:
+        figures = replace(
+            figures,
+            role=raft.role,
+            term=raft.term,
+            apply_lag=max(0, raft.commit_index - raft.applied_index),
+            replication_lag=_replication_lag(report.node_id, leading),
+        )
+    if (found := report.transactions) is not None:
+        figures = replace(figures, in_doubt=found.in_doubt, oldest_in_doubt=known(found.oldest_in_doubt))
+    return figures
+
+
+def phase_name(phase: int) -> str:
+    """Return what a node is doing, in a word."""
+    try:
+        return str(NodePhase(phase).name).lower()
+    except ValueError:  # of a newer node
+        return "unspecified"
+
+
+def _replication_lag(node_id: str, leading: RaftReport | None) -> int | None:
+    if leading is None:
+        return None
+    if node_id == leading.leader:
+        return 0
+    matches = (member.match_index for member in leading.members if member.node_id == node_id)
+    match = next(matches, None)
+    return None if match is None else max(0, leading.last_index - match)
+
+
+def _served(report: GetReportResponse | None) -> Totals:
+    """Return all calls that a node has answered."""
+    methods = [] if report is None else report.methods
+    own = (method for method in methods if not method.method.lstrip("/").startswith(_OPERATORS))
+    return sum(map(totals_of, own), Totals())

@@ -1,0 +1,107 @@
+"""Asks the nodes of a cluster how they are, each by itself, again and again."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from anyio.abc import TaskGroup
+
+    from orbit_net._tools.cli.cluster.census import Census
+    from orbit_net.client import Channel, MetadataLike
+    from orbit_net.proto.orbit.node import OpenTransactionReport
+
+
+_DOUBTS: Final = 50
+"""Transactions in doubt that are asked for: a screen has no room for more."""
+
+_STATUSES: Final = {
+    Status.UNIMPLEMENTED: "it tells operators nothing: it has no orbit.node.OperatorService",
+    Status.DEADLINE_EXCEEDED: "it takes too long",
+}
+
+
+class ClusterWatch:
+    """Keeps a census up to date, every ``interval`` seconds; a node has ``patience`` seconds to answer.
+
+    Each node has a task and a connection of its own, so that one that does not answer delays no other. ``open_channel``
+    makes a channel for a target; what it raises for one that the user has named is raised here.
+    """
+
+    def __init__(
+        self,
+        census: Census,
+        open_channel: Callable[[str], Channel],
+        *,
+        interval: float = 1.0,
+        patience: float = 3.0,
+        metadata: MetadataLike | None = None,
+    ) -> None:
+        self.census = census
+        self.changed = Signal()
+        """Set when a node has answered, or failed to."""
+        self._open_channel = open_channel
+        self._interval = interval
+        self._patience = patience
+        self._metadata = metadata
+        self._channels = {target: open_channel(target) for target in census.targets}
+        self._asked: set[str] = set()
+
+    async def run(self) -> None:
+        """Ask until cancelled."""
+        async with anyio.create_task_group() as tasks:
+            self._ask_all(tasks)
+            await anyio.sleep_forever()
+
+    def _ask_all(self, tasks: TaskGroup) -> None:
+        for target in self.census.targets:
+            if target not in self._asked:
+                self._asked.add(target)
+                tasks.start_soon(self._ask, target, tasks)
+
+    async def _ask(self, target: str, tasks: TaskGroup) -> None:
+        """Ask one node for as long as the census has it."""
+        try:
+            channel = self._channels.pop(target, None) or self._open_channel(target)
+            async with channel:
+                stub = OperatorServiceStub(channel, metadata=self._metadata)
+                while target in self.census:
+                    began = anyio.current_time()
+                    channel.connect_now()  # a node that has come back is not to wait for the delay of a long absence
+                    await self._ask_once(target, stub)
+                    self._ask_all(tasks)
+                    self.changed.set()
+                    await anyio.sleep(max(0.0, began + self._interval - anyio.current_time()))
+        except ConfigurationError as error:
+            self.census.miss(target, str(error), anyio.current_time())
+            self.changed.set()
+        finally:
+            self._asked.discard(target)
+
+    async def _ask_once(self, target: str, stub: OperatorServiceStub) -> None:
+        try:
+            report = await stub.get_report(GetReportRequest(), timeout=self._patience)
+        except RpcError as error:
+            reason = _STATUSES.get(error.status) or error.message or error.status.name
+            self.census.miss(target, reason, anyio.current_time())
+        else:
+            doubts = await self._doubts(stub) if report.transactions and report.transactions.in_doubt else ()
+            self.census.hear(target, report, anyio.current_time(), doubts)
+
+    async def _doubts(self, stub: OperatorServiceStub) -> Sequence[OpenTransactionReport]:
+        """Return the transactions whose decision a node waits for, the oldest first; none if it does not tell."""
+        try:
+            request = ListTransactionsRequest(in_doubt=True, limit=_DOUBTS)
+            return (await stub.list_transactions(request, timeout=self._patience)).transactions
+        except RpcError:
+            return ()

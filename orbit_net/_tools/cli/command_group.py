@@ -1,0 +1,117 @@
+"""``orbit-net`` with all its commands, by typer."""
+
+from collections.abc import Sequence
+from functools import cache
+from importlib import import_module
+from inspect import Parameter, Signature
+from typing import Annotated, Any
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+from typer.main import get_command, get_group
+
+import orbit_net
+from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.failure import Failure, report
+from orbit_net._tools.cli.parameters import flat, help_text
+from orbit_net._tools.cli.plain import options_of
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run the command that ``arguments`` name, and return its exit status."""
+    try:
+        get_command(_application())(list(arguments), prog_name="orbit-net")
+    except SystemExit as ending:
+        return ending.code if isinstance(ending.code, int) else 0
+    except Exception as error:  # noqa: BLE001 - what is no mistake of the user or of a server is raised again
+        return report(error)
+    return 0
+
+
+def _application() -> typer.Typer:
+    # Without rich in the help: it would take as long to load as a probe may take in all, and examples are to be copied.
+    app = typer.Typer(cls=_CommandGroup, no_args_is_help=True, rich_markup_mode=None, help="Tools of orbit_net.")
+    app.callback(context_settings={"help_option_names": ["-h", "--help"]})(_root)
+    for name, command in COMMANDS.items():
+        app.command(name, help=command.help)(_listed)
+    return app
+
+
+def _listed() -> None:
+    """Stand for a command that is not loaded."""
+
+
+def _print_version(is_asked: bool) -> None:
+    if is_asked:
+        print(f"orbit-net {orbit_net.__version__}")
+        raise typer.Exit
+
+
+def _root(
+    *,
+    version: Annotated[
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version.")
+    ] = False,
+) -> None:
+    """Have the options of the whole."""
+
+
+class _CommandGroup(TyperGroup):
+    """Lists the commands by the table, and loads the one that is used, or completed."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        name, command, rest = super().resolve_command(ctx, args)
+        if name in COMMANDS:
+            if COMMANDS[name].is_plain and not ctx.resilient_parsing:  # as it is while a shell asks
+                raise Failure(f"nothing may stand before the command {name}", COMMANDS[name].usage_status)
+            command = _outline(name) if COMMANDS[name].is_plain else _loaded(name)
+        return name, command, rest
+
+
+class _Command(TyperCommand):
+    """Takes ``-plaintext`` for ``--plaintext``, which is what grpcurl calls its options."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        names = {name for parameter in self.params for name in parameter.opts}
+        return super().parse_args(ctx, [f"-{word}" if f"-{word.partition('=')[0]}" in names else word for word in args])
+
+
+@cache
+def _loaded(name: str) -> Any:
+    """Return a command, made of its module."""
+    module = import_module(COMMANDS[name].module)
+    app: typer.Typer | None = getattr(module, "app", None)
+    if app is not None:
+        app.rich_markup_mode = None
+        for command in app.registered_commands:
+            assert command.callback is not None
+            command.help = command.help or help_text(command.callback)
+            command.callback = flat(command.callback)
+        return get_group(app)
+    app = typer.Typer(add_completion=False, rich_markup_mode=None)
+    app.command(name, cls=_Command, help=help_text(module.run))(flat(module.run))
+    return get_command(app)
+
+
+def _outline(name: str) -> Any:
+    """Return the options of a command of argparse: a shell asks for them, and nobody runs it."""
+    parameters = [
+        Parameter(
+            action.dest,
+            Parameter.KEYWORD_ONLY,
+            default=None,
+            annotation=Annotated[
+                bool | None if action.nargs == 0 else str | None, typer.Option(*action.option_strings)
+            ],
+        )
+        for action in options_of(name)
+    ]
+
+    def run(**_: Any) -> None:
+        """Stand for the command."""
+
+    run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    run.__signature__ = Signature(parameters)  # type: ignore[attr-defined]
+    app = typer.Typer(add_completion=False, rich_markup_mode=None)
+    app.command(name)(run)
+    return get_command(app)

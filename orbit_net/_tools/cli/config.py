@@ -1,0 +1,133 @@
+"""``orbit-net config``: whether the configuration of a node is right, and what it comes to."""
+
+import json as json_format
+import os
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from orbit_net._cluster.node.keys import KEYS, PEERS, Key
+from orbit_net._cluster.node.kinds import FilePath
+from orbit_net._cluster.node.sources import FILE_VARIABLE, Setting, Settings, read_settings
+from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import ConfigurationError
+from orbit_net.net import Credentials
+from orbit_net.node import ConfigurationMistake, ConfigurationMistakes, NodeConfig
+
+app = typer.Typer(no_args_is_help=True)
+
+_HIDDEN = "***"
+_BARE = re.compile(r"[\w-]+", re.ASCII)
+
+File = Annotated[Path, typer.Argument(metavar="FILE", help="The configuration of a node, in TOML.")]
+AnyFile = Annotated[
+    Path | None, typer.Argument(metavar="FILE", envvar=FILE_VARIABLE, show_default=False, help="The same.")
+]
+
+
+@app.command()
+def check(file: File, *, json: Json = False) -> int:
+    """Say whether a configuration is right; all that is wrong with it at once, each with its line. Exit status 1 then.
+
+    What the file leaves to the environment is taken from there. Certificates and keys are loaded too.
+
+    Example::
+
+      orbit-net config check a.toml
+    """
+    try:
+        settings = read_settings(file, os.environ, {})
+        _check_certificates(NodeConfig.of(replace(settings, mistakes=(*settings.mistakes, *_unreadable(settings)))))
+    except ConfigurationMistakes as error:
+        if not json:
+            raise
+        mistakes = [{"key": one.key, "place": one.place, "text": one.text} for one in error.mistakes]
+        print(json_format.dumps({"valid": False, "mistakes": mistakes}, indent=2))
+        return 1
+    print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: right")
+    return 0
+
+
+def _unreadable(settings: Settings) -> Iterator[ConfigurationMistake]:
+    """Yield an error for each certificate or key file that cannot be opened."""
+    for name, setting in settings.keys.items():
+        # The data folder is created at the first start. PEM text is no path, and must not be printed.
+        if isinstance(KEYS[name].kind, FilePath) and name != "node.data" and "-----" not in (setting.value or "-----"):
+            try:
+                Path(setting.value).open("rb").close()
+            except OSError as error:
+                text = f"{name}: cannot read {setting.value}: {error.strerror}"
+                yield ConfigurationMistake(name, text, setting.place)
+
+
+def _check_certificates(config: NodeConfig) -> None:
+    """Load certificates and keys as the node would. Raises :class:`ConfigurationMistakes`."""
+    mistakes = []
+    for section in ("security", "directory"):
+        try:
+            if tls := getattr(getattr(config, section), "tls", None):
+                Credentials.for_client(tls)
+        except ConfigurationError as error:
+            mistakes.append(ConfigurationMistake(section, f"{section}: {error}"))
+    if mistakes:
+        raise ConfigurationMistakes(mistakes)
+
+
+@app.command()
+def show(file: AnyFile = None, *, json: Json = False) -> None:
+    """Print what holds for a node, and where each value comes from: a file, a variable, or the default.
+
+    What is printed is a configuration again. Secrets are not shown.
+
+    Example::
+
+      orbit-net config show a.toml
+    """
+    settings = read_settings(file, os.environ, {})
+    if json:
+        rows = [
+            {"key": name, "value": _shown(KEYS[name], one), "from": one.place, "overruled": list(one.overruled)}
+            for name, one in settings.keys.items()
+        ]
+        print(json_format.dumps(rows, indent=2))
+    else:
+        print("\n".join(_lines(settings.keys)))
+    NodeConfig.of(settings)  # for what it raises
+
+
+def _shown(key: Key, setting: Setting) -> Any:
+    return _HIDDEN if key.secret and setting.value else _plain(setting.value)
+
+
+def _plain(value: Any) -> Any:
+    return dict(value) if isinstance(value, Mapping) else list(value) if isinstance(value, tuple) else value
+
+
+def _lines(settings: Mapping[str, Setting]) -> Iterator[str]:
+    """Yield a TOML file, in which each line says where it comes from."""
+    section = None
+    # A key without a section stands before all sections.
+    for name in sorted(settings, key=lambda name: name != PEERS):
+        of, _, last = name.rpartition(".")
+        if of != section and of:
+            yield f"\n[{of}]"
+        section = of
+        setting = settings[name]
+        value = _shown(KEYS[name], setting)
+        text = f"# {last} is not set" if value is None else f"{last} = {_toml(value)}"
+        overruled = f", not {' or '.join(setting.overruled)}" if setting.overruled else ""
+        yield text if setting.place == "default" and value is None else f"{text:<47} # {setting.place}{overruled}"
+
+
+def _toml(value: Any) -> str:
+    """Return a value as TOML has it."""
+    if isinstance(value, dict):
+        pairs = [f"{name if _BARE.fullmatch(name) else _toml(name)} = {_toml(inner)}" for name, inner in value.items()]
+        return f"{{ {', '.join(pairs)} }}" if pairs else "{}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_toml, value))}]"
+    return json_format.dumps(value, ensure_ascii=False)

@@ -1,0 +1,57 @@
+"""``orbit-net describe``."""
+
+import json as json_format
+from functools import partial
+from typing import Annotated
+
+import anyio
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.parameters import Json, MaybeTarget, Name
+from orbit_net._tools.cli.schema import Schema, SchemaOptions, Symbol, proto_text, template
+from orbit_net._tools.cli.schema_session import schema_session
+
+
+def run(
+    target: MaybeTarget = None,
+    name: Name = None,
+    *,
+    msg_template: Annotated[
+        bool, typer.Option("--msg-template", help="Show the JSON of a message, too, to be filled in.")
+    ] = False,
+    schema: SchemaOptions,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show a service, a method, a message, an enum or a field as it stands in its .proto file; all services by default.
+
+    Comments are there where the descriptors have them: those of files do, those of a server mostly do not.
+
+    Example::
+
+        orbit-net describe --plaintext localhost:50051 greeter.Greeter
+        orbit-net describe --plaintext localhost:50051 greeter.Hello --msg-template
+        orbit-net describe --proto protos/greeter.proto greeter.Greeter.Say
+    """
+    describe = partial(_describe, has_template=msg_template)
+    for symbol, filled in anyio.run(schema_session, describe, target, name, schema, connection):
+        text = proto_text(symbol)
+        if json:
+            found = {"name": symbol.name, "kind": symbol.kind.partition(" ")[2], "proto": text}
+            print(json_format.dumps(found if filled is None else found | {"template": json_format.loads(filled)}))
+        else:
+            print(f"{printable(symbol.name)} is {symbol.kind}:\n{text}")
+            if filled is not None:
+                print(f"\nMessage template:\n{filled}")
+
+
+async def _describe(schema: Schema, name: str | None, *, has_template: bool) -> list[tuple[Symbol, str | None]]:
+    """Return what there is to show, with the JSON of each message if it is asked for."""
+    names = await schema.services() if name is None else [name.removeprefix(".").replace("/", ".")]
+    symbols = [await schema.with_options(await schema.require(each)) for each in names]
+    return [
+        (symbol, await template(schema, symbol.name) if has_template and symbol.kind == "a message" else None)
+        for symbol in symbols
+    ]

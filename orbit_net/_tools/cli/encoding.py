@@ -1,0 +1,46 @@
+"""Output on terminals and pipes whose encoding lacks some characters, and arguments in an ASCII locale."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import sys
+from typing import Final
+
+from orbit_net._tools.cli.failure import Failure
+
+_HANDLER: Final = "orbit_net.ascii"
+_STAND_INS: Final = dict(zip("–µ·▼▲↓↑█▉▊▋▌▍▎▏", "-u|v^v^#####|||", strict=True)) | {"…": "...", "≤": "<="}
+"""ASCII for the symbols that the commands themselves print."""
+
+
+def tolerate_any_output() -> None:
+    """Make standard output and standard error write a stand-in or an escape for what their encoding lacks."""
+    codecs.register_error(_HANDLER, _replace)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors=_HANDLER)
+
+
+def _replace(error: UnicodeError) -> tuple[str, int]:
+    if not isinstance(error, UnicodeEncodeError):
+        raise error
+    return "".join(_STAND_INS.get(one) or _escape(ord(one)) for one in error.object[error.start : error.end]), error.end
+
+
+def _escape(code: int) -> str:
+    """Return the escape of a code point that TOML and .proto files share."""
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
+
+
+def is_unicode_output() -> bool:
+    """Return whether standard output is UTF-8, as JSON and our HTML pages have to be, or takes text as it is."""
+    return codecs.lookup(getattr(sys.stdout, "encoding", None) or "utf-8").name == "utf-8"
+
+
+def argument_text(argument: str) -> str:
+    """Return an argument with the bytes that the locale could not decode read as UTF-8, or raise :class:`Failure`."""
+    try:
+        return argument.encode("utf-8", "surrogateescape").decode()
+    except UnicodeError as error:
+        raise Failure("an argument is neither in the locale's encoding nor in UTF-8", 2) from error

@@ -1,0 +1,72 @@
+"""How commands reach a cluster that speaks etcd's interface: one of ours, or an etcd."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from orbit_net._tools.cli.connection import connect, open_channel
+from orbit_net._tools.cli.failure import Failure
+from orbit_net.proto.etcdserverpb import MemberListRequest, StatusRequest
+from orbit_net.proto.etcdserverpb.services import ClusterStub, MaintenanceStub
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from orbit_net._tools.cli.connection import ConnectionOptions
+    from orbit_net.client import Channel
+    from orbit_net.proto.etcdserverpb import Member
+
+
+ClusterTarget = Annotated[
+    str, typer.Argument(metavar="TARGET", help="A member; or several, of which the first that answers.")
+]
+"""The type of the parameter that names a cluster: targets with commas between."""
+
+
+@asynccontextmanager
+async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -> AsyncIterator[Channel]:
+    """Give a channel to the first of ``targets`` that can be reached; raises :class:`Failure` if none can."""
+    reasons = []
+    for target in filter(None, targets.split(",")):
+        async with open_channel(target, connection, **more) as channel:
+            try:
+                await connect(channel)
+            except Failure as error:
+                reasons.append(str(error))
+                continue
+            yield channel
+            return
+    raise Failure("; ".join(reasons) or "TARGET names no member")
+
+
+async def members_of(channel: Channel, connection: ConnectionOptions) -> list[Member]:
+    """Return the members of the cluster."""
+    return (await ClusterStub(channel, **connection.for_calls()).member_list(MemberListRequest())).members
+
+
+@asynccontextmanager
+async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterator[tuple[Channel, int]]:
+    """Give a channel to the leader of the cluster that ``channel`` leads to, and the leader's number."""
+    status = await MaintenanceStub(channel, **connection.for_calls()).status(StatusRequest())
+    if not status.leader:
+        raise Failure("the cluster has no leader now")
+    if status.header is not None and status.header.member_id == status.leader:
+        yield channel, status.leader
+        return
+    members = await members_of(channel, connection)
+    targets = [
+        url.partition("://")[2] for member in members if member.id == status.leader for url in member.client_ur_ls
+    ]
+    async with any_member(",".join(targets), connection) as found:
+        yield found, status.leader
+
+
+def find_member(members: list[Member], name: str) -> Member:
+    """Return the member with a name, or with a number as it is printed; raises :class:`Failure` if there is none."""
+    for member in members:
+        if name in (member.name, f"{member.id:x}"):
+            return member
+    raise Failure(f"there is no member {name!r}, but {', '.join(f'{one.name} ({one.id:x})' for one in members)}")

@@ -1,0 +1,65 @@
+"""What a command that does not succeed says: lines on standard error for its user, and an exit status for scripts."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.log.escape import printable
+from orbit_net.errors import OrbitError, RpcError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+
+RPC_STATUS: Final = 64
+"""Added to the status of a call that failed to make the exit status, as grpcurl does."""
+
+
+class Failure(Exception):
+    """Ends a command: ``reason`` is printed on standard error, and ``status`` is the exit status."""
+
+    def __init__(self, reason: str, status: int = 1) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+def report(error: Exception) -> int:
+    """Print what has ended a command, and return the exit status; an error of the program itself is raised again."""
+    while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    if isinstance(error, RpcError):
+        print_lines(status_lines(error, map(repr, error.rich_details)))
+        return RPC_STATUS + error.status.value
+    if isinstance(error, Failure):
+        print_lines([f"orbit-net: {_indented(str(error))}"])
+        return error.status
+    if isinstance(error, OrbitError):
+        print_lines([f"orbit-net: {error}"])
+        return 1
+    raise error
+
+
+def status_lines(error: RpcError, details: Iterable[str]) -> Iterable[str]:
+    """Yield what is shown of the status of a failed call, as grpcurl does."""
+    yield "ERROR:"
+    yield f"  Code: {error.status.name.title().replace('_', '')}"
+    yield f"  Message: {_indented(error.message or '')}"
+    for number, detail in enumerate(details, 1):
+        if number == 1:
+            yield "  Details:"
+        first, *others = detail.split("\n")
+        yield f"  {number})\t{first}"
+        yield from (f"    \t{line}" for line in others)
+
+
+def _indented(text: str) -> str:
+    """Indent all lines but the first, so that a peer's text cannot pass for a line of ours."""
+    return text.replace("\n", "\n    ")
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    """Print on standard error, behind what standard output was given before."""
+    sys.stdout.flush()
+    for line in lines:
+        print(printable(line, "\t\n"), file=sys.stderr)

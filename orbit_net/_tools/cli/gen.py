@@ -1,0 +1,132 @@
+"""``orbit-net gen``: from ``.proto`` files to Python."""
+
+from __future__ import annotations
+
+import argparse
+import keyword
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from orbit_net._base.extras import install_command
+from orbit_net._base.log.escape import printable
+
+if TYPE_CHECKING:
+    from argparse import _SubParsersAction
+    from collections.abc import Iterable, Mapping
+
+
+_DESCRIPTION = """\
+Generate Python from .proto files: messages, stubs and service bases.
+google/protobuf, google/api, google/rpc and google/type need not be given:
+imports find them.
+"""
+_EXAMPLES = """\
+examples:
+  orbit-net gen --out generated protos            from generated.greeter import Hello
+  orbit-net gen --out generated --on-path protos  from greeter import Hello
+  orbit-net gen --out generated --check protos    in CI: fails if the output is out of date
+
+The output of one run is complete in itself: give all protos at once.
+"""
+
+
+def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the subcommand to the parser of ``orbit-net``."""
+    parser = commands.add_parser(
+        "gen",
+        help="generate messages, stubs and service bases from .proto files",
+        description=_DESCRIPTION,
+        epilog=_EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument(
+        *("-I", "--proto-path"),
+        action="append",
+        type=Path,
+        default=[],
+        metavar="DIR",
+        help="where imports of .proto files are looked up; may be repeated (default: the folders among PROTO, and for "
+        "single files the current one)",
+    )
+    parser.add_argument("--out", type=_folder, required=True, metavar="DIR", help="where the Python files go")
+    parser.add_argument(
+        "--on-path",
+        action="store_true",
+        help="the folder --out is one that Python imports from; otherwise it is, or is in, a package",
+    )
+    parser.add_argument(
+        "--module", default="services", metavar="NAME", help="the module of stubs in each package (default: services)"
+    )
+    parser.add_argument(
+        "--prune", action="store_true", help="remove what was generated into --out from protos that are gone"
+    )
+    parser.add_argument(
+        "--check", action="store_true", help="write nothing; name each file that would change, and exit with 1"
+    )
+    parser.add_argument("protos", nargs="+", metavar="PROTO", help="a .proto file, a folder of them, or a pattern")
+    parser.set_defaults(run=run)
+
+
+def _folder(given: str) -> Path:
+    if not given:  # which would be the working directory: mostly, some variable was not set
+        raise argparse.ArgumentTypeError("the name of the folder is empty")
+    return Path(given)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Run the subcommand and return its exit status."""
+    try:
+        # The compiler is an extra, and no other subcommand needs it.
+        from orbit_net.compiler import CompileError, compile_protos  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        return _report([f"orbit-net gen: {error.name} is missing: {install_command('compiler')}"])
+    name = Path(os.path.abspath(options.out)).name
+    if not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
+        text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"
+        return _report([f"orbit-net gen: {text}"])
+    try:
+        files = compile_protos(options.protos, options.proto_path, module=options.module, on_path=options.on_path)
+        return _check(files, options) if options.check else _write(files, options)
+    except CompileError as error:
+        return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)
+    except OSError as error:
+        place = "" if error.filename is None else f" ({error.filename})"
+        text = f"--out {options.out} is no folder that can be written to: {error.strerror}{place}"
+        return _report([f"orbit-net gen: {text}"])
+
+
+def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
+    from orbit_net.compiler import differences  # noqa: PLC0415
+
+    changed = differences(files, options.out, prune=options.prune)
+    return _report(f"{options.out / name}: {_state(options.out / name, name in files)}" for name in changed)
+
+
+def _state(path: Path, is_wanted: bool) -> str:
+    if not is_wanted:
+        return "no proto gives it any more"
+    return "out of date" if path.exists() else "missing"
+
+
+def _write(files: Mapping[str, str], options: argparse.Namespace) -> int:
+    from orbit_net.compiler import leftovers, losses, write  # noqa: PLC0415
+
+    lost = losses(files, options.out)
+    for name in write(files, options.out, prune=options.prune):
+        print(printable(str(options.out / name)))
+    for name, protos in lost.items():
+        _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
+    for name in leftovers(files, options.out):
+        _report([f"{options.out / name}: no proto of this run gives it; --prune removes it"])
+    return 0
+
+
+def _report(lines: Iterable[str]) -> int:
+    """Print what there is to say on standard error, and return the exit status: 0 if that is nothing."""
+    status = 0
+    for line in lines:
+        print(printable(line), file=sys.stderr)
+        status = 1
+    return status

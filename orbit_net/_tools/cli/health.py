@@ -1,0 +1,137 @@
+"""``orbit-net health``: with the exit status of grpc_health_probe, for those who have it in their manifests."""
+
+from __future__ import annotations
+
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.option import add_options, options_in
+from orbit_net._tools.cli.wire_codec import WireCodec
+from orbit_net.client import Stub
+from orbit_net.errors import RpcError
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from argparse import _SubParsersAction
+
+    from orbit_net.client import ResponseStream, UnaryCall
+
+
+_NOT_CONNECTED: Final = 2
+_NOT_ANSWERED: Final = 3
+_NOT_SERVING: Final = 4
+
+_SERVICE: Final = "grpc.health.v1.Health"
+_STATUSES: Final = ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")
+
+
+_DESCRIPTION: Final = """\
+Ask a server whether it serves (grpc.health.v1), as a probe of a container does.
+"""
+_EXAMPLES: Final = """\
+The exit status is 0 if it does, 1 for a mistake in the arguments, 2 without a
+connection, 3 if it gives no answer, and 4 if it does not serve. With --watch
+and --max-time it is that of the last answer.
+
+examples:
+  orbit-net health --plaintext localhost:50051
+  orbit-net health --plaintext localhost:50051 --service greeter.Greeter --watch
+"""
+
+
+class _HealthStub(Stub):
+    """``grpc.health.v1.Health``, whose messages are bytes: loading their classes would take longer than the call."""
+
+    def check(self, service: str) -> UnaryCall[bytes]:
+        return self._unary_unary(f"/{_SERVICE}/Check", _request(service), bytes)
+
+    def watch(self, service: str) -> ResponseStream[bytes]:
+        return self._unary_stream(f"/{_SERVICE}/Watch", _request(service), bytes)
+
+
+def add_to(commands: _SubParsersAction[ArgumentParser]) -> None:
+    """Add the subcommand to the parser of ``orbit-net``."""
+    parser = commands.add_parser(
+        "health",
+        help=COMMANDS["health"].help,
+        description=_DESCRIPTION,
+        epilog=_EXAMPLES,
+        formatter_class=RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("target", metavar="TARGET", help="host:port, unix:/path, http://host, https://host, …")
+    parser.add_argument("--service", default="", help="the service to ask about (default: the server as a whole)")
+    parser.add_argument("--watch", action="store_true", help="stay, and print each change")
+    parser.add_argument("--json", action="store_true", help="print JSON, one line for each answer")
+    add_options(parser, ConnectionOptions)
+    parser.set_defaults(run=run)
+
+
+def run(options: Namespace) -> int:
+    """Run the subcommand and return its exit status."""
+    connection = options_in(options, ConnectionOptions)
+    ask = _watch if options.watch else _check
+    return anyio.run(ask, options.target, connection, options.service, options.json)
+
+
+async def _check(target: str, connection: ConnectionOptions, service: str, json: bool) -> int:
+    async with open_channel(target, connection, codec=WireCodec()) as channel:
+        await connect(channel, status=_NOT_CONNECTED)
+        stub = _HealthStub(channel, **connection.for_calls()).having(timeout=connection.connect_timeout)
+        try:
+            reply = await stub.check(service)
+        except RpcError as error:
+            raise _unanswered(error, service) from error
+    return _print(reply, service, json)
+
+
+async def _watch(target: str, connection: ConnectionOptions, service: str, json: bool) -> int:
+    exit_status = _NOT_ANSWERED
+    async with open_channel(target, connection, codec=WireCodec()) as channel:
+        await connect(channel, status=_NOT_CONNECTED)
+        stub = _HealthStub(channel, **connection.for_calls())
+        try:
+            async for reply in stub.watch(service):
+                exit_status = _print(reply, service, json)
+        except RpcError as error:
+            if error.status is not Status.DEADLINE_EXCEEDED or exit_status == _NOT_ANSWERED:
+                raise _unanswered(error, service) from error
+    return exit_status
+
+
+def _unanswered(error: RpcError, service: str) -> Failure:
+    if error.status is Status.UNIMPLEMENTED:
+        return Failure(f"the server has no service {_SERVICE}", _NOT_ANSWERED)
+    if error.status is Status.NOT_FOUND:
+        return Failure(f"the server knows nothing of the health of {service!r}", _NOT_ANSWERED)
+    return Failure(f"the server does not tell its health: {error}", _NOT_ANSWERED)
+
+
+def _print(reply: bytes, service: str, json: bool) -> int:
+    status = _status(reply)
+    if json:
+        from json import dumps  # noqa: PLC0415 - a probe in plain text has no time for it
+
+        print(dumps({"service": service, "status": status}), flush=True)
+    else:
+        print(f"status: {status}", flush=True)
+    return 0 if status == "SERVING" else _NOT_SERVING
+
+
+def _request(service: str) -> bytes:
+    """Return a HealthCheckRequest, whose field 1 is the name."""
+    name = service.encode()
+    if len(name) >= 1 << 14:
+        raise Failure(f"no service has a name of {len(name)} characters", 1)
+    length = bytes([len(name)]) if len(name) < 128 else bytes([len(name) & 127 | 128, len(name) >> 7])
+    return b"\x0a" + length + name if name else b""
+
+
+def _status(reply: bytes) -> str:
+    """Return the name of the status, field 1 of a HealthCheckResponse: all there is in one, of one byte."""
+    number = reply[1] if len(reply) == 2 and reply[0] == 8 else 0 if not reply else -1
+    return _STATUSES[number] if 0 <= number < len(_STATUSES) else f"unknown, {reply.hex()}"

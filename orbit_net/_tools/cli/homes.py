@@ -1,0 +1,165 @@
+"""The client side of ``orbit.node.HomesService``: reading the homes, and moving state off a node."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from orbit_net._cluster.node.homes.core import names, shards_of
+from orbit_net._cluster.node.homes.encoding import encode_states, view_from_proto
+from orbit_net._tools.cli.etcd_session import any_member
+from orbit_net._tools.cli.failure import Failure, print_lines
+from orbit_net.errors import RpcError
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.node import AcceptLossRequest, GetHomesRequest, HandOverRequest
+from orbit_net.proto.orbit.node.services import HomesServiceStub
+from orbit_net.status import Status
+from orbit_net.transactions import Stored
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.homes.backup import Backup
+    from orbit_net._cluster.node.homes.core import View
+    from orbit_net._tools.cli.connection import ConnectionOptions
+    from orbit_net.client import Channel
+
+
+_ANSWER = 10.0
+"""Seconds in which a node has to report its homes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Homes:
+    """One node's ``GetHomesResponse``."""
+
+    view: View
+    addresses: dict[NodeId, str]
+    transactional: bool
+    raft: bool
+    keyspace: bool
+    problem: str
+
+    def find(self, name: str) -> NodeId | None:
+        """Return the node or the home with this name."""
+        nodes = {*self.addresses, *(home.node for home in self.view.homes.values())}
+        return next((node for node in nodes if name in (node.key, str(node))), None)
+
+
+class Removal(NamedTuple):
+    """The options of ``members remove``."""
+
+    to: str | None
+    accept_loss: bool
+    backup: Backup | None
+
+
+async def homes_of(channel: Channel, connection: ConnectionOptions) -> Homes | None:
+    """Return a node's homes; None for an etcd, or a node of an earlier release."""
+    try:
+        answer = await HomesServiceStub(channel, **connection.for_calls()).get_homes(GetHomesRequest(), timeout=_ANSWER)
+    except RpcError as error:
+        if error.status is Status.UNIMPLEMENTED:
+            return None
+        raise
+    addresses = {NodeId.parse(name): address for name, address in answer.addresses.items()}
+    view = view_from_proto(answer.view)
+    return Homes(view, addresses, answer.transactional, answer.raft, answer.keyspace, answer.problem)
+
+
+async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
+    """Return the homes of the first target that can be reached. Raises :class:`Failure`."""
+    async with any_member(target, connection) as channel:
+        homes = await homes_of(channel, connection)
+    if homes is None:
+        raise Failure(f"{target} does not record the homes of transactional state: upgrade it first")
+    return homes
+
+
+async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = True) -> dict[NodeId, Homes]:
+    """Return the homes of each node that answers. If ``strict``, raise :class:`Failure` for one that records none."""
+    found: dict[NodeId, Homes] = {}
+    for node, address in sorted(first.addresses.items()):
+        try:
+            async with any_member(address, connection) as channel:
+                homes = await homes_of(channel, connection)
+        except Failure:
+            continue
+        except RpcError as error:
+            if error.retryable:
+                continue
+            raise
+        if homes is None and strict:
+            raise Failure(f"{node.key} does not record the homes of transactional state: upgrade all nodes first")
+        if homes is not None and homes.view.node == node:
+            found[node] = homes
+    return found
+
+
+async def vacate(first: Homes, node: NodeId, removal: Removal, connection: ConnectionOptions) -> None:
+    """Move the shards of ``node`` to another node, or give them up. Raises :class:`Failure` and :class:`RpcError`."""
+    if not first.transactional:
+        return
+    running = await survey(first, connection, strict=bool(first.view.shards_on(node)))
+    latest = running.get(node, first)
+    shards = latest.view.shards_on(node)
+    if node in running and removal.accept_loss and shards:
+        raise Failure(
+            f"{node.key} is running: remove it without --accept-loss, after 'orbit-net members accept-loss' if it has "
+            "lost its log"
+        )
+    if node not in running and not shards:
+        return
+    if node not in running and not removal.accept_loss:
+        raise Failure(
+            f"{node.key} stores shard {names(shards)} and does not answer: start it and repeat the command, or add "
+            "--accept-loss if its data is gone for good"
+        )
+    receiver = _receiver(first, running, node, removal.to) if shards else node
+    if node in running:
+        async with any_member(first.addresses[node], connection) as channel:
+            stub = HomesServiceStub(channel, **connection.for_calls())
+            view = view_from_proto(await stub.hand_over(HandOverRequest(to=str(receiver))))
+        moved = names({view.homes[shard].node for shard in shards})
+        print_lines([f"Shard {names(shards)} moved from {node.key} to {moved}"] if shards else [])
+    else:
+        states = await accept_loss_on(first.addresses[receiver], first, node, removal.backup, connection)
+        print_lines([f"Shard {names(shards)} restarts on {receiver.key}, with {states} states from a backup"])
+
+
+def _receiver(first: Homes, running: dict[NodeId, Homes], node: NodeId, name: str | None) -> NodeId:
+    """Return the named node, or else one with the fewest shards, if it can take over from ``node``."""
+    obstacles = {}
+    for other in first.addresses.keys() - {node}:
+        unaware = [each for each, homes in running.items() if other not in homes.addresses]
+        if other not in running:
+            obstacles[other] = f"{other.key} does not answer"
+        elif unaware:
+            obstacles[other] = f"{other.key} is missing from [peers] of {names(unaware)}"
+        else:
+            obstacles[other] = running[other].problem
+    if name is not None:
+        obstacles = {other: obstacle for other, obstacle in obstacles.items() if other == first.find(name)}
+    able = [other for other, obstacle in obstacles.items() if not obstacle]
+    if not able:
+        reasons = "; ".join(sorted(obstacles.values())) or f"there is no other node{f' {name!r}' if name else ''}"
+        raise Failure(f"no node can take over the transactional state of {node.key}: {reasons}")
+    return min(able, key=lambda other: (len(first.view.shards_on(other)), other))
+
+
+async def accept_loss_on(
+    target: str, homes: Homes, node: NodeId, backup: Backup | None, connection: ConnectionOptions
+) -> int:
+    """Make ``target`` the home of the lost shards of ``node``; return how many states it got from ``backup``."""
+    shards, lost = homes.view.homes.keys(), homes.view.shards_on(node)
+    if backup is not None and backup.shards != shards:
+        raise Failure(f"the backup has the shards [{names(backup.shards)}], but the cluster has [{names(shards)}]")
+    states = {
+        actor: state
+        for section in (backup.sections if backup is not None else ())
+        for actor, state in section.states.items()
+        if shards_of(actor, shards) & section.shards & lost
+    }
+    requests = [AcceptLossRequest(node=str(node))]
+    requests += [AcceptLossRequest(records=chunk) for chunk in encode_states(Stored(states))]
+    async with any_member(target, connection) as channel:
+        await HomesServiceStub(channel, **connection.for_calls()).accept_loss(requests)
+    return len(states)

@@ -1,0 +1,134 @@
+"""``orbit-net invoke``: one method of one actor, wherever it lives."""
+
+import json as json_format
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated, Any
+
+import anyio
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._base.strict_json import read_json
+from orbit_net._base.validation import shown
+from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.encoding import argument_text
+from orbit_net._tools.cli.failure import Failure, print_lines
+from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net._tools.cli.readable_json import readable
+from orbit_net._tools.cli.requests import names_input, open_input
+from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError
+from orbit_net.model import (
+    AddressableReference,
+    Content,
+    Invocation,
+    InvocationFailure,
+    InvocationValue,
+    Message,
+    MessageConverter,
+    NodeIdConverter,
+    Unicast,
+    key_of,
+)
+from orbit_net.model import (
+    Failure as Undelivered,
+)
+from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, NodeIdProto
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.status import Status
+
+_NUMBER = 1
+_SHOWN = 100
+"""Characters of invalid arguments that an error repeats."""
+_NOTICE_AFTER = 2.0
+"""Seconds."""
+
+
+def run(
+    target: Target,
+    actor: Annotated[str, typer.Argument(metavar="TYPE/KEY", help="The actor; TYPE alone for one without a key.")],
+    method: Annotated[str, typer.Argument(metavar="METHOD", help="What it is to do.")],
+    connection: ConnectionOptions,
+    arguments: Annotated[
+        str, typer.Argument(metavar="JSON", help="The arguments: an object or an array, @FILE, or - to read them.")
+    ] = "[]",
+    *,
+    json: Json = False,
+) -> None:
+    """Have an actor run a method, and print the value as JSON. Any node of the cluster will do as TARGET.
+
+    The method is asked once: after an error it may have run. With --json the value stands in one line.
+
+    Example::
+
+      orbit-net invoke --plaintext localhost:50051 Account/ann deposit '{"amount": 5}'
+    """
+    kind, slash, key = argument_text(actor).partition("/")
+    text = anyio.run(_read, arguments) if names_input(arguments) else argument_text(arguments)
+    try:
+        given = read_json(text)
+        invocation = Invocation(AddressableReference(kind, key_of(key if slash else None)), method, text)
+    except ConfigurationError as error:
+        raise Failure(str(error), 2) from None
+    except ValueError as error:
+        raise Failure(f"the arguments {shown(text, _SHOWN)} are no JSON: {error}", 2) from None
+    if not isinstance(given, dict | list):
+        text = text.strip() if len(text) <= _SHOWN else f"{text[:_SHOWN].strip()}…"
+        raise Failure(f"the arguments are {text}; they must be an object or an array: '[{text}]'", 2)
+    value = _value(anyio.run(_ask, target, connection, invocation, f"{actor} to return from {method}"))
+    print(readable(lambda is_ascii: json_format.dumps(value, ensure_ascii=is_ascii, indent=None if json else 2)))
+
+
+async def _read(source: str) -> str:
+    async with _waiting_for(f"the end of {source[1:] or 'standard input'}"):
+        return "".join([piece async for piece in open_input(source)])
+
+
+async def _ask(target: str, connection: ConnectionOptions, invocation: Invocation, result: str) -> Content:
+    """Return the answer of the node, which has sent the question on if the actor is elsewhere."""
+    async with open_channel(target, connection) as channel:
+        async with _waiting_for(f"a connection to {channel.target}"):
+            await connect(channel)
+            stub = ConnectionServiceStub(channel, **connection.for_calls())
+            info = await stub.get_connection_info(ConnectionInfoRequestProto())
+        node = NodeIdConverter.from_proto(info.node_id or NodeIdProto())
+        async with _waiting_for(f"{result}, through {node}"), stub.open_stream() as stream:
+            await stream.send_message(MessageConverter.to_proto(Message(_NUMBER, invocation, target=Unicast(node))))
+            async for answer in stream:
+                if answer.message_id == _NUMBER:
+                    return MessageConverter.from_proto(answer).content
+    raise ConnectionLost(f"{node} has ended the stream without an answer")
+
+
+@asynccontextmanager
+async def _waiting_for(what: str) -> AsyncIterator[None]:
+    """Name what the block waits for: on standard error if it takes long, and in the error if it times out."""
+
+    async def notify() -> None:
+        await anyio.sleep(_NOTICE_AFTER)
+        print_lines([printable(f"orbit-net: waiting for {what}")])
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(notify)
+        try:
+            yield
+        except RpcError as error:
+            if error.status is Status.DEADLINE_EXCEEDED:
+                raise RpcError(error.status, f"timed out waiting for {what}") from error
+            raise
+        finally:
+            tasks.cancel_scope.cancel()
+
+
+def _value(answer: Content) -> Any:
+    match answer:
+        case InvocationValue(value):
+            try:
+                return read_json(value)
+            except ValueError as error:
+                raise Failure(f"the value is no JSON: {error}") from None
+        case InvocationFailure(description):
+            raise Failure(description)
+        case Undelivered(description):
+            raise Failure(f"it did not reach the actor: {description}")
+    raise Failure(f"the answer was a {type(answer).__name__}")

@@ -1,0 +1,282 @@
+"""``orbit-net kv``: the keys of a cluster."""
+
+import sys
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Annotated, Any
+
+import anyio
+import typer
+
+from orbit_net._cluster.directory.etcd.client import end_of
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.etcd_output import print_json, print_pair, print_pairs
+from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.option import option
+from orbit_net._tools.cli.parameters import Json
+from orbit_net._tools.cli.txn_text import read_txn
+from orbit_net.proto.etcdserverpb import (
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    RangeRequestSortOrder,
+    RangeRequestSortTarget,
+    RangeResponse,
+    TxnResponse,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
+from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
+
+app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of a cluster of ours, or of an etcd.")
+
+Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
+"""The type of the parameter ``name``; the connection has a ``key`` of its own."""
+
+
+class Order(StrEnum):
+    """Which way keys are sorted."""
+
+    ASCEND = "ascend"
+    DESCEND = "descend"
+
+
+class SortBy(StrEnum):
+    """What keys are sorted by."""
+
+    KEY = "key"
+    VERSION = "version"
+    CREATE = "create"
+    MODIFY = "modify"
+    VALUE = "value"
+
+
+_TARGETS = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RangeOptions:
+    """Which keys are meant."""
+
+    prefix: bool = option(False, "all keys that begin with KEY")
+    from_key: bool = option(False, "all keys from KEY on")
+
+    def bounds(self, key: str) -> tuple[bytes, bytes]:
+        """Return the first key and the ``range_end``."""
+        if self.prefix and self.from_key:
+            raise Failure("--prefix and --from-key contradict each other", 2)
+        start = key.encode()
+        if self.from_key or (self.prefix and not start):
+            return start or b"\0", b"\0"
+        return start, end_of(start) if self.prefix else b""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadOptions:
+    """What is read of the keys, and how it is shown."""
+
+    rev: int = option(0, "as they were at this revision", metavar="REVISION")
+    limit: int = option(0, "so many at most", metavar="NUMBER")
+    order: Order | None = option(None, "ascend or descend", metavar="ORDER")
+    sort_by: SortBy = option(SortBy.KEY, "key, version, create, modify or value", metavar="WHAT")
+    serializable: bool = option(False, "what this member has, without asking the others")
+    keys_only: bool = option(False, "without the values")
+    print_value_only: bool = option(False, "without the keys")
+    count_only: bool = option(False, "how many there are, and no more")
+
+
+@app.command()
+def get(
+    target: ClusterTarget,
+    name: Key,
+    *,
+    span: RangeOptions,
+    reading: ReadOptions,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Print keys and their values, each on a line of its own.
+
+    Example::
+
+        orbit-net kv get --plaintext localhost:50051 greeting
+        orbit-net kv get --plaintext localhost:50051 /orbit/ --prefix --keys-only
+    """
+    order = RangeRequestSortOrder.NONE if reading.order is None else RangeRequestSortOrder[reading.order.name]
+    start, end = span.bounds(name)
+    request = RangeRequest(
+        key=start,
+        range_end=end,
+        revision=reading.rev,
+        limit=reading.limit,
+        sort_order=order,
+        sort_target=_TARGETS[reading.sort_by],
+        serializable=reading.serializable,
+        keys_only=reading.keys_only,
+        count_only=reading.count_only,
+    )
+    answer: RangeResponse = anyio.run(_ask, "range", target, request, connection)
+    if json:
+        print_json(answer)
+    elif reading.count_only:
+        print(answer.count)
+    else:
+        for pair in answer.kvs:
+            print_pair(pair, key=not reading.print_value_only)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteOptions:
+    """What is written beside the value."""
+
+    lease: str | None = option(None, "the number of the lease that the key ends with", metavar="HEX")
+    prev_kv: bool = option(False, "print the key as it was")
+    ignore_value: bool = option(False, "keep the value")
+    ignore_lease: bool = option(False, "keep the lease")
+
+
+@app.command()
+def put(
+    target: ClusterTarget,
+    name: Key,
+    value: Annotated[str | None, typer.Argument(metavar="[VALUE]", show_default=False)] = None,
+    *,
+    writing: WriteOptions,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Write a key; without VALUE, it is what standard input has.
+
+    Example::
+
+        orbit-net kv put --plaintext localhost:50051 greeting 'Hello, Ada'
+        orbit-net kv put --plaintext localhost:50051 picture < picture.png
+    """
+    data = b"" if value is None else value.encode()
+    if value is None and not writing.ignore_value:
+        data = sys.stdin.buffer.read()
+    try:
+        lease = int(writing.lease or "0", 16)
+    except ValueError:
+        raise Failure(f"--lease is hexadecimal, and not {writing.lease!r}", 2) from None
+    request = PutRequest(
+        key=name.encode(),
+        value=data,
+        lease=lease,
+        prev_kv=writing.prev_kv,
+        ignore_value=writing.ignore_value,
+        ignore_lease=writing.ignore_lease,
+    )
+    answer: PutResponse = anyio.run(_ask, "put", target, request, connection)
+    print_json(answer) if json else _print_put(answer)
+
+
+@app.command("del")
+def delete(
+    target: ClusterTarget,
+    name: Key,
+    *,
+    span: RangeOptions,
+    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="print the keys as they were")] = False,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Delete keys, and print how many there were.
+
+    Example::
+
+        orbit-net kv del --plaintext localhost:50051 greeting --prev-kv
+    """
+    start, end = span.bounds(name)
+    request = DeleteRangeRequest(key=start, range_end=end, prev_kv=prev_kv)
+    answer: DeleteRangeResponse = anyio.run(_ask, "delete_range", target, request, connection)
+    print_json(answer) if json else _print_deleted(answer)
+
+
+@app.command()
+def txn(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = False) -> None:
+    """Do several things in one step, if conditions hold.
+
+    Standard input has the conditions, an empty line, what is done if all of them hold, an empty line, and what is done
+    otherwise. The exit status is 0 in both cases.
+
+    Example::
+
+        printf 'version("job") = 0\\n\\nput job ada\\n\\nget job\\n' | orbit-net kv txn --plaintext localhost:50051
+    """
+    answer: TxnResponse = anyio.run(_ask, "txn", target, read_txn(sys.stdin), connection)
+    if json:
+        print_json(answer)
+        return
+    print("SUCCESS" if answer.succeeded else "FAILURE")
+    for response in answer.responses:
+        print()
+        if response.response_put is not None:
+            _print_put(response.response_put)
+        elif response.response_delete_range is not None:
+            _print_deleted(response.response_delete_range)
+        elif response.response_range is not None:
+            print_pairs(response.response_range.kvs)
+
+
+@app.command()
+def watch(
+    target: ClusterTarget,
+    name: Key,
+    *,
+    span: RangeOptions,
+    rev: Annotated[int, typer.Option(metavar="REVISION", help="begin with what happened then", show_default=False)] = 0,
+    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="print the keys as they were, too")] = False,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Print what happens to keys, until interrupted.
+
+    Example::
+
+        orbit-net kv watch --plaintext localhost:50051 /orbit/ --prefix
+    """
+    start, end = span.bounds(name)
+    wanted = WatchCreateRequest(key=start, range_end=end, start_revision=rev, prev_kv=prev_kv)
+    anyio.run(_watch, target, wanted, connection, json)
+
+
+async def _ask(method: str, target: str, request: Any, connection: ConnectionOptions) -> Any:
+    async with any_member(target, connection) as channel:
+        return await getattr(KvStub(channel, **connection.for_calls()), method)(request)
+
+
+async def _watch(target: str, wanted: WatchCreateRequest, connection: ConnectionOptions, json: bool) -> None:
+    async with any_member(target, connection) as channel:
+        options = connection.for_calls()
+        # Else the watch of a member that has lost the others would be silent.
+        options["metadata"] = [*(options["metadata"] or ()), ("hasleader", "true")]
+        async with WatchStub(channel, **options).watch() as stream:
+            await stream.send_message(WatchRequest(create_request=wanted))
+            async for news in stream:
+                if news.canceled:
+                    forgotten = f"what happened before revision {news.compact_revision} is forgotten"
+                    raise Failure(news.cancel_reason or forgotten)
+                if news.events:
+                    print_json(news) if json else _print_news(news)
+
+
+def _print_news(news: WatchResponse) -> None:
+    for event in news.events:
+        print(event.type.name)
+        print_pairs(pair for pair in (event.prev_kv, event.kv) if pair is not None)
+
+
+def _print_put(answer: PutResponse) -> None:
+    print("OK")
+    if answer.prev_kv is not None:
+        print_pair(answer.prev_kv)
+
+
+def _print_deleted(answer: DeleteRangeResponse) -> None:
+    print(answer.deleted)
+    print_pairs(answer.prev_kvs)

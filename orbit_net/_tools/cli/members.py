@@ -1,0 +1,203 @@
+"""``orbit-net members``: who belongs to a cluster."""
+
+import json as json_format
+from pathlib import Path
+from typing import Annotated
+
+import anyio
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._cluster.node.homes.core import MEMORY, UNKNOWN, names
+from orbit_net._cluster.node.homes.recovery import BUMP, force_new_cluster
+from orbit_net._tools.cli.backup_files import Bump, ConfigFile, as_line, read_file
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.etcd_output import print_json
+from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, members_of
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.homes import Removal, accept_loss_on, ask_homes, homes_of, vacate
+from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net.node import NodeConfig
+from orbit_net.proto.etcdserverpb import (
+    MemberAddRequest,
+    MemberAddResponse,
+    MemberListRequest,
+    MemberListResponse,
+    MemberRemoveRequest,
+    MemberRemoveResponse,
+)
+from orbit_net.proto.etcdserverpb.services import ClusterStub
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="List the members of a cluster of ours, or of an etcd; add and remove some; recover from their loss.",
+)
+
+LossBackup = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="take the lost states from this file of 'orbit-net backup'")
+]
+
+
+@app.command("list")
+def show(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = False) -> None:
+    """Print the number of each member, whether it has begun, its name, where others and clients reach it, and whether
+    it is a learner.
+
+    Example::
+
+        orbit-net members list --plaintext localhost:50051
+    """
+    answer = anyio.run(_list, target, connection)
+    if json:
+        print_json(answer)
+        return
+    for member in answer.members:
+        state = "started" if member.name else "unstarted"
+        learner = "true" if member.is_learner else "false"
+        urls = ",".join(member.peer_ur_ls), ",".join(member.client_ur_ls)
+        print(printable(", ".join((f"{member.id:x}", state, member.name, *urls, learner))))
+
+
+async def _list(target: str, connection: ConnectionOptions) -> MemberListResponse:
+    async with any_member(target, connection) as channel:
+        return await ClusterStub(channel, **connection.for_calls()).member_list(MemberListRequest())
+
+
+@app.command()
+def add(
+    target: ClusterTarget,
+    url: Annotated[str, typer.Argument(metavar="URL", help="where the others reach it: http://host:port")],
+    *,
+    learner: Annotated[bool, typer.Option("--learner", help="give it no vote")] = False,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Add a member.
+
+    A node of ours runs already, without members; it has its vote when it has caught up, and this waits for that. An
+    etcd is started afterwards.
+
+    Example::
+
+        orbit-net members add --plaintext localhost:50051 http://localhost:50054
+    """
+    answer = anyio.run(_add, target, MemberAddRequest(peer_ur_ls=[url], is_learner=learner), connection)
+    if json:
+        print_json(answer)
+    elif answer.member is not None and answer.header is not None:
+        print(f"Member {answer.member.id:x} added to cluster {answer.header.cluster_id:x}")
+
+
+async def _add(target: str, request: MemberAddRequest, connection: ConnectionOptions) -> MemberAddResponse:
+    async with any_member(target, connection) as channel:
+        return await ClusterStub(channel, **connection.for_calls()).member_add(request)
+
+
+@app.command()
+def remove(
+    target: ClusterTarget,
+    member: Annotated[str, typer.Argument(metavar="MEMBER", help="its name, or its number as it is listed")],
+    *,
+    to: Annotated[
+        str | None, typer.Option(metavar="NAME", help="the node that gets its state (default: one with the least)")
+    ] = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="it is gone for good, and its transactional state with it")
+    ] = False,
+    backup: LossBackup = None,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Move the transactional state of a member to another node, and take the member out.
+
+    If the command is interrupted, run it again.
+
+    Example::
+
+        orbit-net members remove --plaintext localhost:50051 node-4
+    """
+    if backup is not None and not accept_loss:
+        raise Failure("--backup needs --accept-loss", 2)
+    removal = Removal(to, accept_loss, None if backup is None else read_file(backup))
+    answer = anyio.run(_remove, target, member, removal, connection)
+    if answer is None:
+        print("{}" if json else printable(f"{member} stores no transactional state now: remove it from [peers]"))
+    elif json:
+        print_json(answer[1])
+    elif answer[1].header is not None:
+        print(f"Member {answer[0]:x} removed from cluster {answer[1].header.cluster_id:x}")
+
+
+async def _remove(
+    target: str, name: str, removal: Removal, connection: ConnectionOptions
+) -> tuple[int, MemberRemoveResponse] | None:
+    """Return the number of the member and Raft's response; None if only its state had to move."""
+    async with any_member(target, connection) as channel:
+        homes = await homes_of(channel, connection)
+        members = await members_of(channel, connection) if homes is None or homes.keyspace else []
+        name = next((member.name for member in members if name == f"{member.id:x}" and member.name), name)
+        node = None if homes is None else homes.find(name)
+        if homes is not None and node is not None:
+            await vacate(homes, node, removal, connection)
+            name = node.key if node.namespace == "default" else str(node)
+            if all(member.name != name for member in members) and (homes.view.shards_on(node) or not members):
+                return None
+        elif homes is not None and not members:
+            raise Failure(f"there is no node {name!r}, but {names(homes.addresses)}")
+        member = find_member(members, name)
+        stub = ClusterStub(channel, **connection.for_calls())
+        return member.id, await stub.member_remove(MemberRemoveRequest(id=member.id))
+
+
+@app.command()
+def homes(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = False) -> None:
+    """Print each shard of the transactional state, the node that stores it, and the ID of that node's log.
+
+    Example::
+
+        orbit-net members homes --plaintext localhost:50051
+    """
+    view = anyio.run(ask_homes, target, connection).view
+    rows = [
+        {"shard": shard.key, "node": home.node.key, "log": {UNKNOWN: "unknown", MEMORY: "memory"}.get(log, f"{log:x}")}
+        for shard, home in sorted(view.homes.items())
+        for log in [home.log_id]
+    ]
+    print(json_format.dumps(rows) if json else printable("\n".join(map(as_line, rows)), "\n"))
+
+
+@app.command("accept-loss")
+def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionOptions, json: Json = False) -> None:
+    """Make the node at TARGET, which has lost its transaction log, serve its accounts again.
+
+    They start from their initial state, or from their state in --backup. This cannot be undone.
+
+    Example::
+
+        orbit-net members accept-loss --plaintext localhost:50052 --backup cluster.backup
+    """
+    saved = None if backup is None else read_file(backup)
+
+    async def run() -> tuple[str, int]:
+        found = await ask_homes(target, connection)
+        return found.view.node.key, await accept_loss_on(target, found, found.view.node, saved, connection)
+
+    node, states = anyio.run(run)
+    text = printable(f"{node} serves its accounts again, with {states} states from a backup")
+    print(json_format.dumps({"node": node, "states": states}) if json else text)
+
+
+@app.command("force-new-cluster")
+def force(*, config: ConfigFile = None, bump_revision: Bump = BUMP, json: Json = False) -> None:
+    """Make a stopped node the only member of a new Raft cluster, after a majority is lost for good.
+
+    Writes that had not reached this node are lost. The other old members must never start again with their Raft logs.
+
+    Example::
+
+        orbit-net members force-new-cluster --config a.toml
+    """
+    node = NodeConfig.load(config)
+    index = force_new_cluster(node, bump=bump_revision)
+    text = printable(f"{node.node.name} is the only member of a new cluster, with its log up to index {index}")
+    print(json_format.dumps({"node": node.node.name, "index": index}) if json else text)

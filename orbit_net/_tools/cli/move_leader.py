@@ -1,0 +1,43 @@
+"""``orbit-net move-leader``."""
+
+from typing import Annotated
+
+import anyio
+import typer
+
+from orbit_net._tools.cli.connection import ConnectionOptions
+from orbit_net._tools.cli.etcd_output import print_json
+from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, leader, members_of
+from orbit_net._tools.cli.parameters import Json
+from orbit_net.proto.etcdserverpb import MoveLeaderRequest, MoveLeaderResponse
+from orbit_net.proto.etcdserverpb.services import MaintenanceStub
+
+
+def run(
+    target: ClusterTarget,
+    member: Annotated[str, typer.Argument(metavar="MEMBER", help="its name, or its number as it is listed")],
+    *,
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Have the leader of a cluster hand over to another member, before it is restarted for instance.
+
+    TARGET is any member: the leader is found.
+
+    Example::
+
+        orbit-net move-leader --plaintext localhost:50051 node-2
+    """
+    before, after, answer = anyio.run(_move, target, member, connection)
+    if json:
+        print_json(answer)
+    else:
+        print(f"Leadership transferred from {before:x} to {after:x}")
+
+
+async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[int, int, MoveLeaderResponse]:
+    async with any_member(target, connection) as channel:
+        member = find_member(await members_of(channel, connection), name)
+        async with leader(channel, connection) as (leading, before):
+            stub = MaintenanceStub(leading, **connection.for_calls())
+            return before, member.id, await stub.move_leader(MoveLeaderRequest(target_id=member.id))

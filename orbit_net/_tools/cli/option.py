@@ -1,0 +1,56 @@
+"""Options that are declared once, as fields of a dataclass, for typer and for argparse.
+
+typer takes as long to load as a probe may take in all, so the commands for containers do without it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import field, fields
+from inspect import signature
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Sequence
+
+
+Kind = TypeVar("Kind")
+
+_VALUES: Final[dict[Any, dict[str, Any]]] = {
+    bool: {"action": "store_true"},
+    int: {"type": int},
+    float: {"type": float},
+    float | None: {"type": float},
+    str | None: {},
+    Path | None: {"type": Path},
+    list[str] | None: {"action": "append"},
+}
+"""What argparse is told of the type of a field."""
+
+
+def option(default: Any, about: str, *names: str, metavar: str | None = None) -> Any:
+    """Return a field for an option with that help text, called as the field unless ``names`` says else."""
+    return field(default=default, metadata={"help": about, "names": names, "metavar": metavar})
+
+
+def names_of(name: str, metadata: Any) -> Sequence[str]:
+    """Return what a user writes for the option of a field."""
+    names: Sequence[str] = metadata["names"] or (f"--{name.replace('_', '-')}",)
+    return names
+
+
+def add_options(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
+    """Add the options that a dataclass declares to a parser of argparse."""
+    types = {name: parameter.annotation for name, parameter in signature(kind, eval_str=True).parameters.items()}
+    for one in fields(kind):
+        keywords = _VALUES[types[one.name]]
+        if one.metadata["metavar"]:
+            keywords = keywords | {"metavar": one.metadata["metavar"]}
+        names = names_of(one.name, one.metadata)
+        parser.add_argument(*names, dest=one.name, default=one.default, help=one.metadata["help"], **keywords)
+
+
+def options_in(given: argparse.Namespace, kind: type[Kind]) -> Kind:
+    """Return the dataclass with what argparse has read."""
+    return kind(**{one.name: getattr(given, one.name) for one in fields(kind)})  # type: ignore[arg-type]

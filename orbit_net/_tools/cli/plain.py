@@ -1,0 +1,56 @@
+"""The commands that work without the extra ``cli``."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+import orbit_net
+from orbit_net._base.extras import install_command
+from orbit_net._tools.cli.application import COMMANDS
+from orbit_net._tools.cli.failure import report
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run one of them and return its exit status; raises SystemExit for arguments that make no sense, and for help."""
+    named = COMMANDS.get(arguments[0]) if arguments else None
+    parser = argparse.ArgumentParser(prog="orbit-net", description="Tools of orbit_net.", epilog=_others())
+    parser.add_argument("--version", action="version", version=f"orbit-net {orbit_net.__version__}")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    for command in COMMANDS.values() if named is None else [named]:
+        if command.is_plain:
+            import_module(command.module).add_to(commands)
+    try:
+        options = parser.parse_args(arguments)
+    except SystemExit as ending:
+        raise SystemExit(named.usage_status if named and ending.code == 2 else ending.code) from None
+    try:
+        status: int = options.run(options)
+        sys.stdout.flush()  # here, where a reader that has gone away is no error
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for what Python still wants to flush
+        return 1
+    except Exception as error:  # noqa: BLE001 - what is no mistake of the user or of a server is raised again
+        return report(error)
+    return status
+
+
+def options_of(name: str) -> list[argparse.Action]:
+    """Return the options of one of them, but for those of all."""
+    commands = argparse.ArgumentParser().add_subparsers()
+    import_module(COMMANDS[name].module).add_to(commands)
+    actions = commands.choices[name]._actions  # noqa: SLF001 - argparse tells them in no other way
+    return [action for action in actions if action.option_strings and action.dest != "help"]
+
+
+def _others() -> str:
+    names = ", ".join(name for name, command in COMMANDS.items() if not command.is_plain)
+    return f"After {install_command('cli')} there are also: {names}."

@@ -1,0 +1,34 @@
+"""The files that Google publishes for everybody: servers that import them do not always have them at hand."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Final
+
+_HOMES: Final = {
+    "google.protobuf": ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api"),
+    "google.rpc": ("error_details", "status", "code", "http"),
+}
+"""Where the messages of a package are."""
+
+
+def known_file(name: str) -> bytes | None:
+    """Return a serialized FileDescriptorProto by the name that others import it by."""
+    if not name.startswith("google/"):
+        return None
+    try:
+        module = import_module(f"{name.removesuffix('.proto').replace('/', '.')}_pb2")
+    except ImportError:
+        return None
+    data: bytes = module.DESCRIPTOR.serialized_pb
+    return data
+
+
+def known_file_of(symbol: str) -> bytes | None:
+    """Return the file that has a message."""
+    package, _, name = symbol.rpartition(".")
+    for home in _HOMES.get(package, ()):
+        module = import_module(f"{package}.{home}_pb2")
+        if name in module.DESCRIPTOR.message_types_by_name:
+            return known_file(module.DESCRIPTOR.name)
+    return None

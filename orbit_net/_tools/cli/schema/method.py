@@ -1,0 +1,65 @@
+"""A method of a service, ready to be called."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from grpclib.const import Cardinality
+
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.schema.message_bytes import parsed
+from orbit_net._tools.cli.schema.proto_text import proto_text
+from orbit_net._tools.cli.schema.schema import nearest
+
+if TYPE_CHECKING:
+    from orbit_net._tools.cli.schema.schema import Schema
+
+
+@dataclass(frozen=True, slots=True)
+class DescribedMethod:
+    """What a call needs to know; the classes are google.protobuf's, made from descriptors."""
+
+    name: str
+    """``package.Service.Method``."""
+    cardinality: Cardinality
+    request_type: Any
+    reply_type: Any
+    text: str
+    """How it stands in its ``.proto`` file."""
+
+    @property
+    def path(self) -> str:
+        """What the call is sent to: ``/package.Service/Method``."""
+        service, _, name = self.name.rpartition(".")
+        return f"/{service}/{name}"
+
+    def reply(self, data: bytes) -> Any:
+        """Return the reply in ``data``; raises :class:`Failure` if it is none."""
+        return parsed(self.reply_type, data)
+
+
+async def find_method(schema: Schema, given: str) -> DescribedMethod:
+    """Return the method ``package.Service/Method``; a dot will do as well.
+
+    Raises :class:`Failure` that names the nearest if there is none.
+    """
+    service, slash, name = given.strip("/").rpartition("/")
+    if not slash:
+        service, _, name = given.rpartition(".")
+    if not service or not name:
+        raise Failure(f"{given!r} is no method: package.Service/Method")
+    found = await schema.require(service)
+    if found.kind != "a service":
+        raise Failure(f"{service} is {found.kind}, and no service")
+    symbol = await schema.find(f"{service}.{name}")
+    if symbol is None:
+        raise Failure(f"{service} has no method {name}{nearest(name, [each.name for each in found.proto.method])}")
+    streams = symbol.proto.client_streaming, symbol.proto.server_streaming
+    return DescribedMethod(
+        symbol.name,
+        next(cardinality for cardinality in Cardinality if cardinality.value == streams),
+        await schema.message_class(symbol.proto.input_type),
+        await schema.message_class(symbol.proto.output_type),
+        proto_text(await schema.with_options(symbol)),
+    )

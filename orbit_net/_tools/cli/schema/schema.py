@@ -1,0 +1,128 @@
+"""What is known of services and messages, which grows as it is asked for."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import TYPE_CHECKING, Any
+
+from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[import-untyped]
+from google.protobuf.descriptor_pool import DescriptorPool  # type: ignore[import-untyped]
+from google.protobuf.message_factory import GetMessageClass  # type: ignore[import-untyped]
+
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.schema.known_files import known_file, known_file_of
+from orbit_net._tools.cli.schema.symbols import Symbol, symbols_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from orbit_net._tools.cli.schema.source import DescriptorSource
+
+
+class Schema:
+    """Finds declarations and makes message classes; ``pool`` has the files whose messages were asked for."""
+
+    def __init__(self, source: DescriptorSource) -> None:
+        self._source = source
+        self._files: dict[str, Any] = {}
+        self._symbols: dict[str, Symbol] = {}
+        self._missing: set[str] = set()
+        self._pooled: set[str] = set()
+        self.pool = DescriptorPool()
+
+    async def services(self) -> Sequence[str]:
+        """Return the full names of the services."""
+        return await self._source.services()
+
+    async def find(self, name: str) -> Symbol | None:
+        """Return what a full name stands for; a source is asked for it once."""
+        if name not in self._symbols and name not in self._missing:
+            await self._look_for(name)
+            if name not in self._symbols:
+                self._missing.add(name)
+        return self._symbols.get(name)
+
+    async def _look_for(self, name: str) -> None:
+        self._add(await self._source.files_of(name))
+        if name not in self._symbols:
+            self._add(filter(None, [known_file_of(name)]))
+        # Some servers know the name of a service and not those of its methods.
+        outer = name.rpartition(".")[0]
+        while outer and name not in self._symbols:
+            self._add(await self._source.files_of(outer))
+            outer = outer.rpartition(".")[0]
+
+    async def require(self, name: str) -> Symbol:
+        """Return what a full name stands for; raises :class:`Failure` that names the nearest."""
+        found = await self.find(name)
+        if found is None:
+            services = await self.services()
+            for service in services:
+                await self.find(service)
+            raise Failure(f"there is no {name}{nearest(name, [*services, *self._symbols])}")
+        return found
+
+    async def with_options(self, symbol: Symbol) -> Symbol:
+        """Return a declaration with the options that others have invented, ``google.api.http`` for one.
+
+        Who reads descriptors without knowing the extensions that its file imports does not see them.
+        """
+        with suppress(Failure, KeyError):  # without them, all the rest can still be shown
+            await self._pool(symbol.file)
+            kind = GetMessageClass(self.pool.FindMessageTypeByName("google.protobuf.FileDescriptorProto"))
+            for found in symbols_of(kind.FromString(symbol.file.SerializeToString())):
+                if (found.name, found.kind) == (symbol.name, symbol.kind):
+                    return found
+        return symbol
+
+    async def message_class(self, name: str) -> Any:
+        """Return the class of a message; raises :class:`Failure` if there is none, or what it needs is missing."""
+        symbol = await self.require(name.removeprefix("."))
+        if symbol.kind != "a message":
+            raise Failure(f"{symbol.name} is {symbol.kind}, not a message")
+        await self._pool(symbol.file)
+        return GetMessageClass(self.pool.FindMessageTypeByName(symbol.name))
+
+    def add_file(self, file: Any) -> None:
+        """Add a FileDescriptorProto of our own making, unless it is there already."""
+        if file.name not in self._files:
+            self._add([file.SerializeToString()])
+
+    def _add(self, files: Iterable[bytes]) -> None:
+        for data in files:
+            file = FileDescriptorProto.FromString(data)
+            if file.name not in self._files:
+                self._files[file.name] = file
+                for symbol in symbols_of(file):
+                    self._symbols.setdefault(symbol.name, symbol)
+
+    async def _pool(self, file: Any) -> None:
+        """Put a file into the pool, after what it imports."""
+        if file.name in self._pooled:
+            return
+        self._pooled.add(file.name)
+        for name in file.dependency:
+            await self._pool(await self._file_called(name))
+        try:
+            # protobuf's pure-Python pool builds a file only at its first lookup, and knows no extension of it before.
+            self.pool.Add(file)
+            self.pool.FindFileByName(file.name)
+        except (KeyError, TypeError) as error:
+            self._pooled.discard(file.name)
+            raise Failure(f"the descriptors of {file.name} cannot be used: {error}") from error
+
+    async def _file_called(self, name: str) -> Any:
+        if name not in self._files:
+            self._add(await self._source.files_called(name))
+        if name not in self._files:
+            # An import that nobody has is mostly one for options, without which everything works: so it is empty, and
+            # if a message of it is needed, the pool says which.
+            self._add([known_file(name) or FileDescriptorProto(name=name).SerializeToString()])
+        return self._files[name]
+
+
+def nearest(name: str, known: Iterable[str]) -> str:
+    """Return the end of a sentence that names what was probably meant, or nothing."""
+    found = get_close_matches(name, list(dict.fromkeys(known)), n=1)
+    return f"; did you mean {found[0]}?" if found else ""

@@ -1,0 +1,92 @@
+"""``orbit-net serve``: a node of a cluster, or any services of a user's module."""
+
+import os
+import sys
+from enum import StrEnum
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated, Any
+
+import anyio
+import typer
+
+from orbit_net._base.extras import install_command
+from orbit_net._cluster.node.application import find_application, new_node
+from orbit_net._cluster.node.keys import KEYS, REQUIRED
+from orbit_net._cluster.node.program import log_to_stderr, serve_module, serve_node
+from orbit_net._cluster.node.reloader import run_reloading
+from orbit_net._cluster.node.sources import FILE_VARIABLE
+from orbit_net._tools.cli.failure import Failure
+from orbit_net.node import NodeConfig, OrbitNode
+
+_LISTEN = "127.0.0.1:50051"
+
+
+class Loop(StrEnum):
+    """The event loops that there are."""
+
+    ASYNCIO = "asyncio"
+    TRIO = "trio"
+
+
+def run(
+    application: Annotated[str | None, typer.Argument(metavar="MODULE:OBJECT", show_default=False)] = None,
+    *,
+    config: Annotated[
+        Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of a node, in TOML.")
+    ] = None,
+    listen: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Where to listen.")] = None,
+    workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
+    loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
+    reload: Annotated[bool, typer.Option("--reload", help="Start anew when a file changes: for development.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Log in JSON, a line for each event.")] = False,
+) -> int | None:
+    """Run a node, or the services of a module, until SIGTERM or Ctrl-C; once more ends it at once.
+
+    MODULE:OBJECT is a service, its class, the class of an actor, a list of these, or a function that returns one; it
+    is looked for in the working directory too. With a configuration, or $ORBIT_NET_NODE_NAME, they live on a node,
+    which has actors, transactions, Raft and what operators ask as well. Without one there are only the services, with
+    health and reflection.
+
+    Example::
+
+      orbit-net serve greeter:Greeter --listen 127.0.0.1:50051
+      orbit-net serve bank:Account --config a.toml --loop trio
+    """
+    if find_spec(loop) is None:
+        raise Failure(f"trio is not installed: {install_command('trio')}", 2)
+    if reload:
+        return _reload(config)
+    found = None if application is None else find_application(application)
+    if isinstance(found, OrbitNode):
+        if config is not None or listen is not None:
+            raise Failure(f"{application} is a node already, with a configuration of its own", 2)
+        _serve_node(found, workers, loop, json=json)
+    elif config is not None or KEYS[REQUIRED].variable in os.environ:
+        given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
+        settings = NodeConfig.load(config, **given)
+        _serve_node(new_node(settings, found), workers, loop, json=json)
+    elif application is None:
+        raise Failure("there is nothing to serve: give MODULE:OBJECT, or the configuration of a node with --config", 2)
+    else:
+        form = "json" if json else "text"
+        log_to_stderr(form=form)
+        anyio.run(partial(serve_module, application, listen or _LISTEN, workers=workers, form=form), backend=loop)
+    return None
+
+
+def _serve_node(node: OrbitNode, workers: int, loop: Loop, *, json: bool) -> None:
+    if workers > 1:
+        raise Failure("a node is one process: --workers is for services without a configuration", 2)
+    telemetry = node.config.telemetry
+    log_to_stderr(telemetry.log_level, "json" if json else telemetry.log_format)
+    anyio.run(serve_node, node, backend=loop)
+
+
+def _reload(config: Path | None) -> int:
+    """Run the same command without ``--reload``, again and again."""
+    log_to_stderr()
+    arguments = [argument for argument in sys.argv[1:] if argument != "--reload"]
+    files = () if config is None else (str(config),)
+    return run_reloading([sys.executable, "-m", "orbit_net.cli", *arguments], str(Path.cwd()), files)

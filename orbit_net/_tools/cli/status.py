@@ -1,0 +1,87 @@
+"""``orbit-net status``: the nodes of a cluster, as they are now."""
+
+import json as json_format
+import sys
+from dataclasses import asdict
+from functools import partial
+from typing import Annotated
+
+import anyio
+import typer
+from rich.console import Console
+
+from orbit_net._tools.cli.cluster import Census
+from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
+from orbit_net._tools.cli.cluster.overview import Overview, overview
+from orbit_net._tools.cli.cluster.picture import heading_line, table_lines
+from orbit_net._tools.cli.cluster.watch import ClusterWatch
+from orbit_net._tools.cli.connection import ConnectionOptions, open_channel
+from orbit_net._tools.cli.parameters import Json
+
+Targets = Annotated[list[str], typer.Argument(metavar="TARGET...", help="One node or several; they name the others.")]
+"""The type of the parameter that names nodes of a cluster."""
+Patience = Annotated[float, typer.Option(min=0.001, metavar="SECONDS", help="How long a node may take to answer.")]
+"""The type of the parameter ``patience``."""
+
+
+def run(
+    targets: Targets,
+    connection: ConnectionOptions,
+    *,
+    interval: Annotated[
+        float, typer.Option(min=0, metavar="SECONDS", help="Ask twice, so far apart, for rates; 0: ask once.")
+    ] = 1.0,
+    patience: Patience = 3.0,
+    json: Json = False,
+) -> int:
+    """Show the nodes of a cluster, what is wrong with them, their links and their actors.
+
+    One node is enough: the others are found by what it reports. The exit status is 1 if a node does not answer
+    or is degraded.
+
+    Example::
+
+        orbit-net status --plaintext localhost:7001
+        orbit-net status --plaintext localhost:7001 --json | jq '.nodes[] | select(.answers | not) | .name'
+    """
+    found = anyio.run(_ask, targets, connection, interval, patience)
+    print_overview(found, json=json)
+    return 0 if all(node.answers and not node.degraded for node in found.nodes) else 1
+
+
+def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:
+    """Return what asks the nodes, in the event loop that runs."""
+    return ClusterWatch(
+        Census(targets, anyio.current_time()),
+        partial(open_channel, options=connection),
+        interval=interval,
+        patience=patience,
+        metadata=connection.for_calls().get("metadata"),
+    )
+
+
+async def _ask(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> Overview:
+    watch = watch_of(targets, connection, interval, patience)
+    census, times = watch.census, 2 if interval else 1
+    with anyio.move_on_after(connection.max_time):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(watch.run)
+            while not all(sighting.failure or sighting.asked >= times for sighting in census):
+                await watch.changed.wait()
+            tasks.cancel_scope.cancel()
+    return overview(census, anyio.current_time())
+
+
+def print_overview(found: Overview, *, json: bool) -> None:
+    """Print a cluster: as one line of JSON, or as tables, which are as wide as they need to be but on a terminal."""
+    if json:
+        print(json_format.dumps(asdict(found)), flush=True)
+        return
+    console = Console(highlight=False)
+    width = console.width if sys.stdout.isatty() else None
+    screen = cluster_screen(found)
+    console.print(heading_line(screen.heading), soft_wrap=True)
+    for table in screen.tables:
+        lines = table_lines(table, width)
+        for line in [*([""] if lines else []), *lines]:
+            console.print(line, soft_wrap=True)

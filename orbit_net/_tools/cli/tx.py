@@ -1,0 +1,186 @@
+"""``orbit-net tx``: the transactions of a node, and the operator's word where nobody else will say it."""
+
+import json as json_format
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Any
+
+import anyio
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionStateConverter
+from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
+from orbit_net._tools.cli.encoding import argument_text
+from orbit_net._tools.cli.etcd_session import any_member
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.homes import ask_homes
+from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net.errors import RpcError
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.node import (
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+    OpenTransactionReport,
+    ResolveTransactionRequest,
+)
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.proto.orbit.transactions import TransactionStatusRequest
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.transactions import TransactionId
+
+app = typer.Typer(no_args_is_help=True)
+
+Identity = Annotated[str, typer.Argument(metavar="ID", help="The id of a transaction, or its beginning.")]
+
+
+@app.command(name="list")
+def list_(
+    target: Target,
+    connection: ConnectionOptions,
+    *,
+    in_doubt: Annotated[bool, typer.Option("--in-doubt", help="Only those whose decision actors wait for.")] = False,
+    json: Json = False,
+) -> None:
+    """List the transactions that have not ended on a node, the oldest first.
+
+    Example::
+
+      orbit-net tx list --plaintext localhost:50051 --in-doubt
+    """
+    request = ListTransactionsRequest(in_doubt=in_doubt)
+    answer: ListTransactionsResponse = _ask(target, connection, lambda stub: stub.list_transactions(request))
+    if json:
+        print(json_format.dumps([_row(one) for one in answer.transactions], indent=2))
+        return
+    if answer.transactions:
+        print(f"{'ID':<36}  {'AGE':>9}  {'PART':<11}  {'PHASE':<20}  {'COORDINATOR':<12}  ACTORS")
+    for one in answer.transactions:
+        actors = ", ".join(one.actors)
+        age = f"{one.age:.1f} s"
+        row = f"{one.transaction_id}  {age:>9}  {one.role:<11}  {one.phase:<20}  {one.coordinator:<12}  {actors}"
+        print(printable(row))
+    if answer.more:
+        print("and more")
+
+
+@app.command()
+def show(target: Target, identity: Identity, connection: ConnectionOptions, *, json: Json = False) -> None:
+    """Show a transaction as a node has it: as its coordinator, as a participant, or both.
+
+    Example::
+
+      orbit-net tx show --plaintext localhost:50051 3f2a
+    """
+    found = _find(target, connection, identity)
+    if json:
+        print(json_format.dumps([_row(one) for one in found], indent=2))
+        return
+    print(printable(f"transaction {found[0].transaction_id}, coordinated by {found[0].coordinator}"))
+    for one in found:
+        print(printable(f"  as {one.role}: {one.phase}, for {one.age:.1f} s"))
+        for actor in one.actors:
+            print(printable(f"    {actor}"))
+
+
+@app.command()
+def outcome(target: Target, identity: Identity, connection: ConnectionOptions, *, json: Json = False) -> None:
+    """Print what each node of the cluster knows of a transaction that has not ended on TARGET.
+
+    If its coordinator is lost and any node has committed it, resolve it with --commit, and otherwise with --abort.
+
+    Example::
+
+      orbit-net tx outcome --plaintext localhost:50051 3f2a
+    """
+    states = anyio.run(_outcomes, target, connection, _find(target, connection, identity)[0])
+    lines = "\n".join(f"{node}: {state}" for node, state in states.items())
+    print(json_format.dumps(states) if json else printable(lines, "\n"))
+
+
+async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTransactionReport) -> dict[str, str]:
+    homes = await ask_homes(target, connection)
+    coordinator = homes.find(report.coordinator) or NodeId(report.coordinator, homes.view.node.namespace)
+    identity = TransactionIdConverter.to_proto(TransactionId(report.transaction_id, coordinator, report.created_at))
+    states = {}
+    for node, address in sorted(homes.addresses.items()):
+        try:
+            async with any_member(address, connection) as channel:
+                stub = TransactionServiceStub(channel, **connection.for_calls())
+                answer = await stub.get_transaction_status(
+                    TransactionStatusRequest(transaction_id=identity), timeout=connection.connect_timeout
+                )
+        except (Failure, RpcError):
+            states[node.key] = "no answer"
+        else:
+            state = answer.state if answer.found else None
+            states[node.key] = (
+                "unknown" if state is None else TransactionStateConverter.from_proto(state).kind.name.lower()
+            )
+    return states
+
+
+@app.command()
+def resolve(
+    target: Target,
+    identity: Identity,
+    connection: ConnectionOptions,
+    *,
+    commit: Annotated[bool | None, typer.Option("--commit/--abort", help="How it ends.", show_default=False)] = None,
+    json: Json = False,
+) -> None:
+    """End a transaction in doubt on a node, when its coordinator will not come back. The actors are free then.
+
+    Nobody knows what the participants on other nodes were told: ask them with 'tx outcome' first, and give all the
+    same word. A coordinator that answers has the last word, and this is refused.
+
+    Example::
+
+      orbit-net tx resolve --plaintext localhost:50051 3f2a --abort
+    """
+    if commit is None:
+        raise Failure("say how it ends: --commit or --abort", 2)
+    doubtful = [one for one in _find(target, connection, identity) if one.role == "participant"]
+    if not doubtful:
+        raise Failure(f"the transaction {identity} is not in doubt there")
+    request = ResolveTransactionRequest(transaction_id=doubtful[0].transaction_id, commit=commit)
+    answer = _ask(target, connection, lambda stub: stub.resolve_transaction(request))
+    word = "committed" if commit else "aborted"
+    if json:
+        print(json_format.dumps({"transaction_id": request.transaction_id, "state": word, "actors": answer.actors}))
+    else:
+        print(printable(f"{request.transaction_id} is {word} for {', '.join(answer.actors)}"))
+
+
+def _find(target: str, connection: ConnectionOptions, identity: str) -> list[OpenTransactionReport]:
+    """Return the parts that a node has in the one transaction whose id begins so."""
+    request = ListTransactionsRequest(id_prefix=argument_text(identity))
+    answer = _ask(target, connection, lambda stub: stub.list_transactions(request))
+    # A node of an earlier release ignores the prefix.
+    found = [one for one in answer.transactions if one.transaction_id.startswith(identity.lower())]
+    if not found and answer.more:
+        raise Failure(f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all")
+    if not found:
+        raise Failure(f"{target} has no transaction {identity} that has not ended")
+    if len({one.transaction_id for one in found}) > 1:
+        raise Failure(f"{identity} is the beginning of several transactions; say more of it")
+    return found
+
+
+def _ask(target: str, connection: ConnectionOptions, question: Callable[[OperatorServiceStub], Awaitable[Any]]) -> Any:
+    async def ask() -> Any:
+        async with open_channel(target, connection) as channel:
+            await connect(channel)
+            return await question(OperatorServiceStub(channel, **connection.for_calls()))
+
+    return anyio.run(ask)
+
+
+def _row(one: OpenTransactionReport) -> dict[str, Any]:
+    return {
+        "transaction_id": one.transaction_id,
+        "coordinator": one.coordinator,
+        "role": one.role,
+        "phase": one.phase,
+        "age": round(one.age, 3),
+        "actors": one.actors,
+    }

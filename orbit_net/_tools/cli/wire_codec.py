@@ -1,0 +1,22 @@
+"""Messages as they are on the wire: commands know their types later than the channel, or not at all."""
+
+from functools import cached_property
+from typing import Any
+
+from orbit_net.codec import Codec
+
+
+class WireCodec:
+    """A codec of a channel for messages that are bytes; those of generated classes, :class:`Codec` takes."""
+
+    def encode(self, message: Any, kind: Any) -> bytes:
+        """Return the bytes of a message."""
+        return message if isinstance(message, bytes) else self._classes.encode(message, kind)
+
+    def decode(self, data: bytes, kind: Any) -> Any:
+        """Return the message in ``data``."""
+        return data if kind is bytes else self._classes.decode(data, kind)
+
+    @cached_property
+    def _classes(self) -> Codec:
+        return Codec()

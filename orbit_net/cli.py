@@ -1,0 +1,12 @@
+"""The ``orbit-net`` command. ``python -m orbit_net.cli`` runs it too."""
+
+import sys
+
+from orbit_net._tools.cli import main
+
+__all__ = ["main"]
+
+__path__: list[str] = []  # so that Python looks for moved submodules
+
+if __name__ == "__main__":
+    sys.exit(main())

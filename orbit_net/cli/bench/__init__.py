@@ -1,5 +1,0 @@
-"""``orbit-net bench``: load for a server, and how well it bears it."""
-
-from orbit_net.cli.bench.command import run
-
-__all__ = ["run"]

@@ -1,6 +1,0 @@
-"""The policies of load balancing, each beside its mathematics."""
-
-from orbit_net.client.load_balancing.policies.policy import Picker, Policy
-from orbit_net.client.load_balancing.policies.registry import policy_for
-
-__all__ = ["Picker", "Policy", "policy_for"]

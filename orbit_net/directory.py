@@ -1,0 +1,25 @@
+"""Where nodes are, and which node owns an actor."""
+
+from orbit_net._cluster.directory.etcd import EtcdClient, EtcdNodeResolver, EtcdSettings
+from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation
+from orbit_net._cluster.directory.placement import Placement, by_tags, choose
+from orbit_net._cluster.directory.resolver import Directory, LeasedDirectory, NodeChange, NodeResolver
+from orbit_net._cluster.directory.static import StaticNodeResolver
+
+__all__ = [
+    "ActorClaim",
+    "Directory",
+    "EtcdClient",
+    "EtcdNodeResolver",
+    "EtcdSettings",
+    "Incarnation",
+    "LeasedDirectory",
+    "NodeChange",
+    "NodeResolver",
+    "Placement",
+    "StaticNodeResolver",
+    "by_tags",
+    "choose",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

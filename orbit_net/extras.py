@@ -1,8 +1,0 @@
-"""The remedy that error messages give for a missing optional dependency."""
-
-__all__ = ["install_command"]
-
-
-def install_command(extra: str) -> str:
-    """Return the command that installs an extra. It uses a path: the project is not on PyPI under its name."""
-    return f"pip install '/path/to/orbit_net[{extra}]'"

@@ -1,0 +1,10 @@
+"""A replicated key space that speaks etcd's v3 interface, on :mod:`orbit_net.raft` (docs/keyspace.md)."""
+
+from orbit_net._cluster.keyspace.backup import read_backup
+from orbit_net._cluster.keyspace.config import KeyspaceConfig
+from orbit_net._cluster.keyspace.core.keyspace import Keyspace, KeyspaceObserver
+from orbit_net._cluster.keyspace.server import KeyspaceServer
+
+__all__ = ["Keyspace", "KeyspaceConfig", "KeyspaceObserver", "KeyspaceServer", "read_backup"]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

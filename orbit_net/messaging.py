@@ -1,0 +1,32 @@
+"""Actors over the wire: hosted, linked, routed and invoked."""
+
+from importlib import import_module
+
+from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.actor_type import idempotent
+from orbit_net._cluster.actors.connection_service import Invoke, OrbitConnectionService
+from orbit_net._cluster.actors.current_invocation import CurrentInvocation, current_invocation
+from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
+from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
+
+__all__ = [
+    "ActorNode",
+    "ActorProxy",
+    "ActorRef",
+    "ActorServer",
+    "ActorSettings",
+    "CurrentInvocation",
+    "Invoke",
+    "Link",
+    "LinkSettings",
+    "OrbitConnectionService",
+    "current_invocation",
+    "idempotent",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules
+
+# Importing a submodule binds its name here. Import the moved one of this name now, so that it cannot hide the function.
+current_invocation, _ = current_invocation, import_module(f"{__name__}.current_invocation")

@@ -1,0 +1,98 @@
+"""The domain's own values; protobuf stops at :mod:`orbit_net._cluster.model.convert` and its neighbour."""
+
+from orbit_net._cluster.model.convert import (
+    AddressableLeaseConverter,
+    AddressableReferenceConverter,
+    KeyConverter,
+    NamespacedAddressableReferenceConverter,
+    NodeCapabilitiesConverter,
+    NodeIdConverter,
+    NodeInfoConverter,
+    NodeLeaseConverter,
+    NodeStatusConverter,
+    TimestampConverter,
+)
+from orbit_net._cluster.model.convert_message import (
+    InvocationConverter,
+    InvocationReasonConverter,
+    MessageContentConverter,
+    MessageConverter,
+    MessageTargetConverter,
+)
+from orbit_net._cluster.model.info import NodeCapabilities, NodeInfo, NodeStatus
+from orbit_net._cluster.model.key import MAX_KEY, Int32Key, Int64Key, Key, NoKey, StringKey, key_from_text, key_of
+from orbit_net._cluster.model.lease import AddressableLease, NodeLease
+from orbit_net._cluster.model.message import (
+    MAX_CALLERS,
+    MAX_DECLINED,
+    MAX_HOPS,
+    Content,
+    Failure,
+    InfoRequest,
+    InfoResponse,
+    Invocation,
+    InvocationFailure,
+    InvocationReason,
+    InvocationResult,
+    InvocationValue,
+    Message,
+    RoutedUnicast,
+    Target,
+    Unicast,
+    context_of,
+)
+from orbit_net._cluster.model.node import NodeId
+from orbit_net._cluster.model.reference import AddressableReference, NamespacedAddressableReference
+
+__all__ = [
+    "MAX_CALLERS",
+    "MAX_DECLINED",
+    "MAX_HOPS",
+    "MAX_KEY",
+    "AddressableLease",
+    "AddressableLeaseConverter",
+    "AddressableReference",
+    "AddressableReferenceConverter",
+    "Content",
+    "Failure",
+    "InfoRequest",
+    "InfoResponse",
+    "Int32Key",
+    "Int64Key",
+    "Invocation",
+    "InvocationConverter",
+    "InvocationFailure",
+    "InvocationReason",
+    "InvocationReasonConverter",
+    "InvocationResult",
+    "InvocationValue",
+    "Key",
+    "KeyConverter",
+    "Message",
+    "MessageContentConverter",
+    "MessageConverter",
+    "MessageTargetConverter",
+    "NamespacedAddressableReference",
+    "NamespacedAddressableReferenceConverter",
+    "NoKey",
+    "NodeCapabilities",
+    "NodeCapabilitiesConverter",
+    "NodeId",
+    "NodeIdConverter",
+    "NodeInfo",
+    "NodeInfoConverter",
+    "NodeLease",
+    "NodeLeaseConverter",
+    "NodeStatus",
+    "NodeStatusConverter",
+    "RoutedUnicast",
+    "StringKey",
+    "Target",
+    "TimestampConverter",
+    "Unicast",
+    "context_of",
+    "key_from_text",
+    "key_of",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

@@ -1,0 +1,98 @@
+"""Raft: replicated state machines that survive the loss of a minority of their nodes.
+
+:class:`RaftCore` is the algorithm, without I/O and without a clock; :class:`RaftConsensus` runs it with a
+:class:`Storage` and a :class:`RaftTransport`.
+"""
+
+from orbit_net._cluster.raft.commands import (
+    CoordinatorAssignment,
+    ElectLeader,
+    HeartBeat,
+    NodeJoin,
+    NodeLeave,
+    RaftCommand,
+    UserCommand,
+    decode_command,
+    encode_command,
+)
+from orbit_net._cluster.raft.config import RaftConfig
+from orbit_net._cluster.raft.consensus import RaftConsensus
+from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
+from orbit_net._cluster.raft.core.config import CoreConfig
+from orbit_net._cluster.raft.core.log import RaftLog
+from orbit_net._cluster.raft.core.membership import Membership
+from orbit_net._cluster.raft.core.messages import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    CoreStatus,
+    Entry,
+    HardState,
+    InstallSnapshot,
+    Message,
+    ReadState,
+    Ready,
+    Role,
+    Snapshot,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
+from orbit_net._cluster.raft.core.raft import RaftCore
+from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
+from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
+from orbit_net._cluster.raft.outcome import Applied
+from orbit_net._cluster.raft.service import RaftService, start_raft_server
+from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
+from orbit_net._cluster.raft.storage.disk import DurableStorage
+from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
+from orbit_net._cluster.raft.transport import RaftTransport, Receiver
+
+__all__ = [
+    "AppendEntriesRequest",
+    "AppendEntriesResponse",
+    "Applied",
+    "CoordinatorAssignment",
+    "CopyOnWriteDict",
+    "CoreConfig",
+    "CoreStatus",
+    "DurableStorage",
+    "ElectLeader",
+    "Entry",
+    "GrpcRaftTransport",
+    "HardState",
+    "HeartBeat",
+    "IncrementalStateMachine",
+    "InstallSnapshot",
+    "KeyValueStore",
+    "Membership",
+    "MemoryStorage",
+    "Message",
+    "NodeJoin",
+    "NodeLeave",
+    "RaftCommand",
+    "RaftConfig",
+    "RaftConsensus",
+    "RaftCore",
+    "RaftEventHandler",
+    "RaftLog",
+    "RaftService",
+    "RaftTransport",
+    "ReadState",
+    "Ready",
+    "Receiver",
+    "Recovered",
+    "ReplicatedKeyValue",
+    "Role",
+    "Snapshot",
+    "StateMachine",
+    "Storage",
+    "TimeoutNow",
+    "UserCommand",
+    "VoteRequest",
+    "VoteResponse",
+    "decode_command",
+    "encode_command",
+    "start_raft_server",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

@@ -1,8 +1,0 @@
-"""The core of Raft: a pure state machine. Messages and the time go in, a :class:`Ready` comes out."""
-
-from orbit_net.raft.core.config import CoreConfig
-from orbit_net.raft.core.membership import Membership
-from orbit_net.raft.core.messages import CoreStatus, Ready, Role
-from orbit_net.raft.core.raft import RaftCore
-
-__all__ = ["CoreConfig", "CoreStatus", "Membership", "RaftCore", "Ready", "Role"]

@@ -1,0 +1,10 @@
+"""Who may speak for a node: certificates, a secret that the nodes share, and what strangers may do."""
+
+from orbit_net._cluster.auth.certificate_names import node_uri
+from orbit_net._cluster.auth.cluster_secret import ClusterSecret
+from orbit_net._cluster.auth.cluster_security import ClusterSecurity, tls_of
+from orbit_net._cluster.auth.member_gate import MemberGate
+
+__all__ = ["ClusterSecret", "ClusterSecurity", "MemberGate", "node_uri", "tls_of"]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

@@ -1,0 +1,42 @@
+"""Calls for code that blocks: scripts, Django views, notebooks; from any thread, over one event loop."""
+
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import late_names
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.client.call_facts import CallFacts
+    from orbit_net._rpc.sync.any_stub import blocking
+    from orbit_net._rpc.sync.channel import Channel
+    from orbit_net._rpc.sync.client_stream import ClientStream
+    from orbit_net._rpc.sync.record import with_call
+    from orbit_net._rpc.sync.response_stream import ResponseStream
+    from orbit_net._rpc.sync.server import Server
+    from orbit_net._rpc.sync.stub import Stub
+else:
+    __getattr__, __dir__ = late_names(
+        __name__,
+        {
+            "orbit_net._rpc.client.call_facts": ["CallFacts"],
+            "orbit_net._rpc.sync.any_stub": ["blocking"],
+            "orbit_net._rpc.sync.channel": ["Channel"],
+            "orbit_net._rpc.sync.client_stream": ["ClientStream"],
+            "orbit_net._rpc.sync.record": ["with_call"],
+            "orbit_net._rpc.sync.response_stream": ["ResponseStream"],
+            "orbit_net._rpc.sync.server": ["Server"],
+            "orbit_net._rpc.sync.stub": ["Stub"],
+        },
+    )
+
+__all__ = [
+    "CallFacts",
+    "Channel",
+    "ClientStream",
+    "ResponseStream",
+    "Server",
+    "Stub",
+    "blocking",
+    "with_call",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

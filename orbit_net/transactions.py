@@ -1,0 +1,120 @@
+"""Distributed transactions: two-phase commit between the actors of several nodes."""
+
+from orbit_net._cluster.transactions.attempts import Attempts, TransactionAttempt
+from orbit_net._cluster.transactions.behaviour import (
+    Behaviour,
+    ParticipantRegistry,
+    Participants,
+    ReadableParticipant,
+    TransactionParticipant,
+)
+from orbit_net._cluster.transactions.convert import (
+    TargetConverter,
+    TransactionIdConverter,
+    TransactionMessageConverter,
+    TransactionOperationConverter,
+    TransactionStateConverter,
+    TransactionVoteConverter,
+)
+from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
+from orbit_net._cluster.transactions.core.config import ParticipantConfig, TransactionConfig
+from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
+from orbit_net._cluster.transactions.core.history import Standing
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Commit,
+    Prepare,
+    QueryStatus,
+    Read,
+    StateKind,
+    StatusResponse,
+    TransactionMessage,
+    TransactionOperation,
+    TransactionState,
+    TransactionVote,
+    Vote,
+    VoteKind,
+)
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
+from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions
+from orbit_net._cluster.transactions.core.transaction import Phase
+from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
+from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
+from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
+from orbit_net._cluster.transactions.node import TransactionNode
+from orbit_net._cluster.transactions.open_transaction import OpenTransaction
+from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
+from orbit_net._cluster.transactions.service import TransactionService
+from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
+from orbit_net._cluster.transactions.transport import (
+    BroadcastResult,
+    Delivery,
+    TransactionMessageSender,
+    coordinator_of,
+    retry_table,
+)
+
+__all__ = [
+    "Abort",
+    "Acknowledge",
+    "ActorState",
+    "Attempts",
+    "Behaviour",
+    "BroadcastResult",
+    "Commit",
+    "CoordinatorCore",
+    "DecisionLog",
+    "Delivery",
+    "DiskLog",
+    "DiskVoteLog",
+    "DurableParticipant",
+    "DurableParticipants",
+    "GrpcTransactionMessageSender",
+    "MemoryLog",
+    "MemoryVoteLog",
+    "OpenTransaction",
+    "ParticipantConfig",
+    "ParticipantCore",
+    "ParticipantRegistry",
+    "Participants",
+    "Phase",
+    "Prepare",
+    "QueryStatus",
+    "Read",
+    "ReadableParticipant",
+    "SqliteLog",
+    "SqliteVoteLog",
+    "Standing",
+    "StateKind",
+    "StatusResponse",
+    "Stored",
+    "StoredDecisions",
+    "TargetConverter",
+    "TransactionAttempt",
+    "TransactionConfig",
+    "TransactionCoordinator",
+    "TransactionId",
+    "TransactionIdConverter",
+    "TransactionMessage",
+    "TransactionMessageConverter",
+    "TransactionMessageSender",
+    "TransactionNode",
+    "TransactionOperation",
+    "TransactionOperationConverter",
+    "TransactionParticipant",
+    "TransactionService",
+    "TransactionState",
+    "TransactionStateConverter",
+    "TransactionVote",
+    "TransactionVoteConverter",
+    "Vote",
+    "VoteKind",
+    "VoteLog",
+    "as_text",
+    "coordinator_of",
+    "retry_table",
+]
+
+__path__: list[str] = []  # so that Python looks for moved submodules

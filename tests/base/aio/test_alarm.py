@@ -1,0 +1,110 @@
+"""One task that sleeps until the next thing is due. In virtual minutes: what computing takes is nothing beside them."""
+
+from itertools import pairwise
+
+import anyio
+import pytest
+
+from orbit_net._base.aio.timer import Alarm, PeriodicAlarm
+from orbit_net.testing import virtual_time
+from support.settle import turns, until
+
+pytestmark = pytest.mark.anyio
+
+MINUTE = 60.0
+
+
+def minutes(number):
+    """What is as many minutes."""
+    return pytest.approx(number * MINUTE, abs=MINUTE / 3)
+
+
+async def test_it_acts_when_something_is_due():
+    """In their order, each at its time, and what is due at once without a nudge."""
+    async with virtual_time(), anyio.create_task_group() as tasks:
+        start = anyio.current_time()
+        due, rung = [start, start + MINUTE, start + 5 * MINUTE], []
+
+        def act():
+            due.pop(0)
+            rung.append(anyio.current_time() - start)
+
+        tasks.start_soon(Alarm(lambda: min(due, default=None), act).run)
+        await anyio.sleep(4 * MINUTE)
+        assert rung == [minutes(0), minutes(1)]
+        await anyio.sleep(2 * MINUTE)
+        assert rung == [minutes(0), minutes(1), minutes(5)]
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("first", [None, 60])
+async def test_a_nudge_brings_what_is_due_earlier(first):
+    """It sleeps as long as it thought it may, or for ever, until it is told better."""
+    async with virtual_time(), anyio.create_task_group() as tasks:
+        start = anyio.current_time()
+        due, rung = [] if first is None else [start + first * MINUTE], []
+
+        def act():
+            due.clear()
+            rung.append(anyio.current_time() - start)
+
+        alarm = Alarm(lambda: min(due, default=None), act)
+        alarm.nudge()  # nobody keeps the time yet
+        tasks.start_soon(alarm.run)
+        await anyio.sleep(MINUTE)
+        due.append(start + 3 * MINUTE)
+        alarm.nudge()
+        await anyio.sleep(10 * MINUTE)
+        assert rung == [minutes(3)]
+        tasks.cancel_scope.cancel()
+
+
+async def test_what_is_always_due_lets_others_have_their_turn():
+    """An act that leaves something due is no busy loop that nobody else gets into."""
+    rung = []
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(Alarm(anyio.current_time, lambda: rung.append(True)).run)
+        await until(lambda: len(rung) > 10)
+        tasks.cancel_scope.cancel()
+
+
+async def test_time_is_kept_over_nudges():
+    """News that come more often than a thing is due do not keep it from being done."""
+    async with virtual_time(), anyio.create_task_group() as tasks:
+        done = []
+        alarm = PeriodicAlarm(lambda: {done.append: 5 * MINUTE})
+        tasks.start_soon(alarm.run)
+        while len(done) < 3:
+            alarm.nudge()
+            await anyio.sleep(MINUTE)
+        assert all(later - earlier == minutes(5) for earlier, later in pairwise(done))
+        tasks.cancel_scope.cancel()
+
+
+async def test_periods_may_change():
+    """A shorter one counts from the nudge, and what is gone is not called again, not even in the same round."""
+    async with virtual_time(), anyio.create_task_group() as tasks:
+        start, done = anyio.current_time(), []
+        periods = {}
+        alarm = PeriodicAlarm(lambda: dict(periods))
+
+        def first(now):
+            done.append(("first", now - start))
+            periods.pop(second, None)
+            alarm.nudge()
+
+        def second(now):
+            done.append(("second", now - start))
+
+        tasks.start_soon(alarm.run)
+        await turns(3)
+        periods.update({first: 60 * MINUTE, second: 60 * MINUTE})
+        alarm.nudge()
+        await anyio.sleep(MINUTE)
+        periods.update({first: 2 * MINUTE, second: 2 * MINUTE})
+        alarm.nudge()
+        await anyio.sleep(2.5 * MINUTE)
+        assert done == [("first", minutes(3))]
+        await anyio.sleep(2 * MINUTE)
+        assert done[1:] == [("first", minutes(5))]
+        tasks.cancel_scope.cancel()

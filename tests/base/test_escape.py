@@ -1,0 +1,98 @@
+"""Text of others is made fit for a log and a terminal, and stays what it is where it was fit."""
+
+import sys
+import unicodedata
+
+import pytest
+
+from orbit_net._base.log.escape import printable
+from orbit_net._base.validation import bad, shown
+from orbit_net.errors import ConnectionLost, InvocationFailed, OrbitError, OrbitTimeout, RpcError
+from orbit_net.status import Status
+
+pytestmark = pytest.mark.once
+
+EVIL = "a\r\nERROR forged\x1b[2J\x9b1m\x7f\u2028\u202e\ud800z"
+HARMLESS = r"a\r\nERROR forged\x1b[2J\x9b1m\x7f\u2028\u202e\ud800z"
+DIRECTIONS = {"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"}
+
+
+def _acts(character):
+    return unicodedata.category(character) in {"Cc", "Cs", "Zl", "Zp"} or (
+        unicodedata.bidirectional(character) in DIRECTIONS or character in "\u061c\u200e\u200f"
+    )
+
+
+@pytest.mark.slow
+def test_every_character_there_is():
+    """Controls, separators of lines, marks of direction and half characters are escaped; what can be read stays."""
+    for character in map(chr, range(sys.maxunicode + 1)):
+        if _acts(character):
+            assert printable(character).isprintable()
+            assert printable(character) == repr(character)[1:-1]
+        elif character.isprintable():
+            assert printable(character) == character
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "plain",
+        "grüße 你好 🚀",
+        "\u3000全角",
+        "prix\xa0: 3\u202f€",
+        "नहीं\u200c",
+        "क्\u200dष",
+        "👩\u200d🚀",
+        r"a \n b \x1b",
+    ],
+)
+def test_what_people_write(text):
+    """No language loses its blanks and joiners, and what looks like an escape is none."""
+    assert printable(text) == text
+
+
+def test_doing_it_twice():
+    """What is printable is not escaped once more: a text may pass several places that see to it."""
+    assert printable(EVIL) == HARMLESS
+    assert printable(HARMLESS) is HARMLESS
+    assert printable(EVIL, "\r\n").startswith("a\r\nERROR forged\\x1b")
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        RpcError(Status.UNKNOWN, EVIL),
+        RpcError(Status.UNAVAILABLE, EVIL),
+        RpcError(Status.DEADLINE_EXCEEDED, EVIL),
+        InvocationFailed(EVIL, actor_type=EVIL, method=EVIL),
+        ConnectionLost(EVIL),
+        OrbitTimeout(EVIL),
+        OrbitError.configuration(EVIL),
+        OrbitError(EVIL, EVIL),
+        bad("limit", EVIL, "one"),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_errors(error):
+    """``str`` and ``repr`` of every error can be printed."""
+    assert "forged" in str(error)
+    assert str(error).isprintable()
+    assert repr(error).isprintable()
+
+
+def test_a_program_gets_the_words():
+    """What a peer has said is left as it came where a program reads it."""
+    assert RpcError(Status.UNKNOWN, EVIL).message == EVIL
+    assert InvocationFailed(EVIL).reason == EVIL
+
+
+def test_what_a_user_gave():
+    """An object whose repr is not printable is shown all the same."""
+
+    class Rude:
+        def __repr__(self):
+            return EVIL
+
+    assert shown(Rude()) == HARMLESS

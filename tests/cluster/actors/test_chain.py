@@ -1,0 +1,275 @@
+"""A chain of invocations that comes back is refused at once, on any node; and it lasts as long as somebody waits."""
+
+import anyio
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_net._cluster.actors.chain import WaitChain, chain_of
+from orbit_net.codec import Codec
+from orbit_net.errors import DecodeError, InvocationFailed
+from orbit_net.model import (
+    MAX_CALLERS,
+    AddressableReference,
+    AddressableReferenceConverter,
+    Int32Key,
+    Int64Key,
+    Invocation,
+    InvocationConverter,
+    NoKey,
+    StringKey,
+)
+from orbit_net.proto.orbit.shared import InvocationRequestProto
+from support.cluster import cluster, owned_by
+from support.settle import until
+
+anyio_only = pytest.mark.anyio
+
+
+class Step:
+    """Invokes along a path, in its methods, in tasks of its methods, and in its hooks."""
+
+    homes, plans, seen, go, outside, patience = {}, {}, [], None, None, None
+
+    def __init__(self, reference):
+        self.key = str(reference.key)
+
+    def _ref(self, key):
+        return self.homes[self.key].ref("Step", key)
+
+    async def _plan(self, hook):
+        key = self.plans.pop((self.key, hook), None)
+        if key is None:
+            return
+        try:
+            Step.seen.append(await self._ref(key).invoke("touch"))
+        except InvocationFailed as error:
+            Step.seen.append(error.reason)
+
+    async def on_activate(self):
+        await self._plan("on_activate")
+
+    async def on_deactivate(self):
+        await self._plan("on_deactivate")
+
+    async def touch(self):
+        """Be here."""
+        return "here"
+
+    async def walk(self, path):
+        """Invoke the first of the path, with the rest of it."""
+        return await self._ref(path[0]).invoke("walk", path[1:]) if path else "end"
+
+    async def walk_in_a_group(self, path):
+        """The same from a task that the method waits for."""
+        ends = []
+
+        async def walk():
+            ends.append(await self.walk(path))
+
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(walk)
+        except BaseExceptionGroup as group:
+            raise group.exceptions[0] from None
+        return ends[0]
+
+    async def leave_behind(self, key):
+        """Start a task outside the method, which invokes once the gate is open."""
+
+        async def later():
+            await Step.go.wait()
+            try:
+                Step.seen.append(await self._ref(key).invoke("call_back", self.key))
+            except InvocationFailed as error:
+                Step.seen.append(error.reason)
+
+        Step.outside.start_soon(later)
+        return "started"
+
+    async def call_back(self, key):
+        """Invoke another one, or say that this is it."""
+        return await self._ref(key).invoke("touch") if key != self.key else "itself"
+
+    async def wait_a_little(self, key):
+        """Give up waiting for another one, once that has begun."""
+        with anyio.CancelScope() as Step.patience:
+            await self._ref(key).invoke("hold", self.key)
+        return "gave up"
+
+    async def hold(self, key):
+        """Have the caller give up, and invoke once the gate is open."""
+        Step.patience.cancel()
+        await Step.go.wait()
+        Step.seen.append(await self._ref(key).invoke("touch"))
+
+
+class Placed:
+    """Three actors on each of the nodes; ``keys`` has them in the order of the nodes."""
+
+    def __init__(self, *names):
+        self.names = names
+
+    async def __aenter__(self):
+        Step.homes, Step.plans, Step.seen, Step.go = {}, {}, [], anyio.Event()
+        self.group = anyio.create_task_group()
+        Step.outside = await self.group.__aenter__()
+        self.cluster = cluster(*self.names, actor=Step)
+        nodes, _ = await self.cluster.__aenter__()
+        self.keys = []
+        for node in nodes:
+            keys = owned_by(node, actor="Step", count=3)
+            self.keys += keys
+            Step.homes |= dict.fromkeys(keys, node)
+        return nodes, self.keys
+
+    async def __aexit__(self, *error):
+        await self.cluster.__aexit__(*error)
+        await self.group.__aexit__(*error)
+
+
+NODES = pytest.mark.parametrize("names", [("n1",), ("n1", "n2"), ("n1", "n2", "n3")], ids=len)
+
+
+@anyio_only
+@NODES
+@pytest.mark.parametrize("method", ["walk", "walk_in_a_group"])
+async def test_a_chain_that_comes_back_is_refused_at_once(names, method):
+    """Whatever its length and on however many nodes; a chain that ends goes through."""
+    async with Placed(*names) as (nodes, keys):
+        for first in nodes:
+            for path in ([keys[0]], keys[1:] + keys[:1], keys[-1:] + keys[:1], keys[1:] + keys[1:2]):
+                with pytest.raises(InvocationFailed, match="waits for this call itself"):
+                    await first.ref("Step", keys[0]).invoke(method, path)
+            assert await first.ref("Step", keys[0]).invoke(method, keys[1:]) == "end"
+
+
+@anyio_only
+@NODES
+async def test_on_activate_may_not_call_back(names):
+    """The actor that waits for the activation is refused to it at once, on one node and across nodes."""
+    async with Placed(*names) as (nodes, keys):
+        first, last = keys[0], keys[-1]
+        Step.plans[last, "on_activate"] = first
+        assert await nodes[0].ref("Step", first).invoke("walk", [last]) == "end"
+        assert Step.seen == [f"Step/{first} waits for this call itself; actors are not re-entrant"]
+        Step.plans[keys[1], "on_activate"] = last
+        assert await nodes[0].ref("Step", keys[1]).invoke("touch") == "here"
+        assert Step.seen[1:] == ["here"]
+
+
+@anyio_only
+@NODES
+async def test_on_deactivate_may_invoke_who_called_last(names):
+    """Nobody waits for it: it may invoke every actor but its own."""
+    async with Placed(*names) as (nodes, keys):
+        first, last = keys[0], keys[-1]
+        for number, key in enumerate((first, last)):
+            assert await nodes[0].ref("Step", first).invoke("walk", [last]) == "end"
+            Step.plans[last, "on_deactivate"] = key
+            node = Step.homes[last]
+            node.actors.deactivate(node.ref("Step", last).reference)
+            await until(lambda number=number: len(Step.seen) == number + 1)
+        assert Step.seen[0] == "here"
+        assert "waits for this call itself" in Step.seen[1]
+
+
+@anyio_only
+@NODES
+async def test_a_task_that_outlives_its_turn_is_free(names):
+    """It may invoke its own actor, directly and through another one."""
+    async with Placed(*names) as (nodes, keys):
+        for key in (keys[0], keys[-1]):
+            assert await nodes[0].ref("Step", keys[0]).invoke("leave_behind", key) == "started"
+        Step.go.set()
+        await until(lambda: len(Step.seen) == 2)
+        assert sorted(Step.seen) == ["here", "itself"]
+
+
+@anyio_only
+async def test_who_has_given_up_waits_no_more():
+    """An actor that has given up an invocation may be invoked by the method that goes on."""
+    async with Placed("n1") as ([node], keys):
+        assert await node.ref("Step", keys[0]).invoke("wait_a_little", keys[1]) == "gave up"
+        Step.go.set()
+        await until(lambda: Step.seen)
+        assert Step.seen == ["here"]
+
+
+class One:
+    """An invocation that others wait for."""
+
+    def __init__(self, caller=None, callers=()):
+        self.caller, self.callers = caller, callers
+
+
+keys = st.one_of(
+    st.just(NoKey()),
+    st.integers(-(2**31), 2**31 - 1).map(Int32Key),
+    st.integers(-(2**63), 2**63 - 1).map(Int64Key),
+    st.text(min_size=1, max_size=400).map(StringKey),
+)
+references = st.builds(AddressableReference, st.text(min_size=1, max_size=20), keys)
+
+
+@pytest.mark.slow
+@given(st.lists(references, max_size=100))
+def test_what_goes_to_another_node_is_bounded_and_the_nearest(chain):
+    """At most 64 actors and 16,384 characters, from the near end of the chain, each once."""
+    waiting = None
+    for reference in chain:
+        waiting = WaitChain(reference, [One(waiting)])
+    if waiting is None:
+        return
+    told = chain_of(waiting)
+    nearest = list(dict.fromkeys(reversed(chain)))
+    assert list(told) == nearest[: len(told)]
+    assert len(told) <= MAX_CALLERS
+    assert sum(len(one.addressable_type) + len(str(one.key)) for one in told) <= 16_384
+    assert len(told) == min(len(nearest), MAX_CALLERS) or sum(len(str(one)) for one in nearest) > 16_000 - 500
+    waiting.end()
+    assert chain_of(waiting) == ()
+
+
+@pytest.mark.slow
+@given(st.lists(references, max_size=MAX_CALLERS))
+def test_callers_travel(callers):
+    """Over the wire and back, as they are; without any the bytes are those of a peer that does not know them."""
+    invocation = Invocation(AddressableReference("T", NoKey()), "m", callers=tuple(callers))
+    codec = Codec()
+    data = codec.encode(InvocationConverter.to_proto(invocation), InvocationRequestProto)
+    assert InvocationConverter.from_proto(codec.decode(data, InvocationRequestProto)) == invocation
+    assert (b"\xa2\x06" in data) >= bool(callers)
+    plain = InvocationRequestProto(
+        reference=AddressableReferenceConverter.to_proto(invocation.reference), method="m", arguments="{}"
+    )
+    assert callers or data == codec.encode(plain, InvocationRequestProto)
+
+
+@pytest.mark.parametrize("count", [MAX_CALLERS + 1, 10_000])
+def test_too_many_callers_are_refused(count):
+    """A peer that names more than there may be is told so."""
+    reference = AddressableReferenceConverter.to_proto(AddressableReference("T", NoKey()))
+    message = InvocationRequestProto(reference=reference, method="m", callers=[reference] * count)
+    with pytest.raises(DecodeError, match="at most 64"):
+        InvocationConverter.from_proto(message)
+
+
+def test_broken_callers_are_refused():
+    """A caller without a key says where it is wrong."""
+    reference = AddressableReferenceConverter.to_proto(AddressableReference("T", NoKey()))
+    message = InvocationRequestProto(reference=reference, method="m", callers=[reference, type(reference)()])
+    with pytest.raises(DecodeError, match=r"callers\[1\]"):
+        InvocationConverter.from_proto(message)
+
+
+@anyio_only
+async def test_a_peer_that_names_the_actor_as_its_caller_is_refused():
+    """The check stands at the actor too: not every node makes it before it sends."""
+    async with cluster("n1", "c1") as ([node, caller], _):
+        reference = node.ref("Ledger", "1").reference
+        link = await caller._links.open(node.node_id)
+        question = Invocation(reference, "read", "[]", callers=(reference,))
+        answer = await link.ask(question, until=anyio.current_time() + 10)
+        assert "waits for this call itself" in answer.content.description
+        assert not node.actors.active

@@ -1,0 +1,179 @@
+"""The short way between messages of the actor stream and their bytes: it leads where the long one leads."""
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from orbit_net._cluster.actors.wire_message import WireMessage, opened
+from orbit_net.codec import Codec
+from orbit_net.errors import DecodeError
+from orbit_net.model import (
+    AddressableReference,
+    Failure,
+    InfoRequest,
+    InfoResponse,
+    Int32Key,
+    Int64Key,
+    Invocation,
+    InvocationFailure,
+    InvocationReason,
+    InvocationValue,
+    NodeId,
+    NoKey,
+    RoutedUnicast,
+    StringKey,
+    Unicast,
+)
+from orbit_net.proto.orbit.shared import MessageProto
+from orbit_net.server import Server
+from support.cluster import cluster
+
+CODEC = Codec()
+
+words = st.text(min_size=1, max_size=6) | st.sampled_from(["x" * 127, "ü" * 64, "x" * 200])
+names = st.text("abü-", min_size=1, max_size=5) | st.just("n" * 130)
+nodes = st.builds(NodeId, names, names)
+keys = (
+    st.builds(StringKey, st.text(max_size=5) | st.just("k" * 300))
+    | st.builds(Int32Key, st.integers(-(2**31), 2**31 - 1))
+    | st.builds(Int64Key, st.integers(-(2**63), 2**63 - 1))
+    | st.just(NoKey())
+)
+references = st.builds(AddressableReference, names, keys)
+invocations = st.builds(
+    Invocation,
+    references,
+    words,
+    st.text(max_size=5) | words | st.just("x" * 20_000),
+    st.sampled_from(InvocationReason),
+    st.just(()) | st.tuples(references),
+    st.just(()) | st.tuples(nodes),
+)
+contents = (
+    invocations
+    | st.builds(InvocationValue, st.just("") | words)
+    | st.builds(InvocationFailure, words, words)
+    | st.builds(Failure, words, st.booleans())
+    | st.builds(InfoResponse, nodes)
+    | st.just(InfoRequest())
+)
+targets = st.none() | st.builds(Unicast, nodes) | st.builds(RoutedUnicast, st.tuples(nodes, nodes))
+counts = st.sampled_from([0, 1, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152, 2**40, 2**63 - 1]) | st.integers(
+    0, 2**63 - 1
+)
+numbers = counts | st.sampled_from([-1, -(2**63)])
+messages = st.builds(
+    WireMessage, numbers, contents, st.none() | nodes, targets, counts, numbers, numbers, st.just("") | words
+)
+
+
+def parts(message):
+    """Return all that a message says."""
+    return tuple(getattr(message, name) for name in WireMessage.__slots__)
+
+
+def reading(read, data):
+    """Return what is read of some bytes, or that they are refused."""
+    try:
+        return parts(opened(read(data)))
+    except DecodeError as error:
+        return str(error)
+
+
+def long_way(data):
+    """Read by the messages of protobuf alone."""
+    return CODEC.decode(data, MessageProto)
+
+
+@pytest.mark.slow
+@given(messages)
+def test_the_same_bytes(message):
+    """What is written is what the codec writes, and it is read as it was."""
+    data = message.SerializeToString()
+    assert data == CODEC.encode(message.to_proto(), MessageProto)
+    assert parts(opened(WireMessage.FromString(data))) == parts(message)
+
+
+@pytest.mark.slow
+@settings(max_examples=500)
+@given(messages, messages, st.data())
+def test_whatever_comes(message, other, data):
+    """Bytes that were cut, changed, mixed or put together mean the same by both ways, or are refused by both."""
+    one, two = message.SerializeToString(), other.SerializeToString()
+    at, to = data.draw(st.integers(0, len(one))), data.draw(st.integers(0, len(two)))
+    byte = bytes([data.draw(st.integers(0, 255))])
+    for changed in (one[:at], one[at:], one + two, one[:at] + two[to:], one[:at] + byte + one[at + 1 :], byte + one):
+        assert reading(WireMessage.FromString, changed) == reading(long_way, changed)
+
+
+@pytest.mark.once
+@pytest.mark.parametrize("method", ["debit", "m" * 300])
+@pytest.mark.parametrize("arguments", ["", "[1]", "x" * 300])
+def test_most_are_read_the_short_way(method, arguments):
+    """Invocations and values are, whatever their size: otherwise all this would be for nothing."""
+    content = Invocation(AddressableReference("Account", StringKey("42")), method, arguments)
+    for said in (content, InvocationValue(arguments)):
+        message = WireMessage(700_000, said, NodeId("a"), Unicast(NodeId("b")), 1, 30_000, 2**50, "10.0.0.1")
+        assert type(WireMessage.FromString(message.SerializeToString())) is WireMessage
+
+
+@given(st.integers(-(2**63), 2**63 - 1))
+@example(0)
+def test_withdrawals(number):
+    """A question is withdrawn by its number alone."""
+    message = WireMessage.withdrawal(number)
+    data = message.SerializeToString()
+    assert data == CODEC.encode(MessageProto(message_id=number, withdrawn=True), MessageProto)
+    assert parts(opened(WireMessage.FromString(data))) == parts(message)
+
+
+class Watching:
+    """An interceptor that keeps the classes of the messages that it sees."""
+
+    def __init__(self):
+        self.seen = set()
+
+    async def __call__(self, call, proceed):
+        if call.method.endswith("OpenStream"):
+            call.on_send(self.see)
+            call.on_receive(self.see)
+        await proceed(call)
+
+    async def see(self, message):
+        """Note it."""
+        self.seen.add(type(message))
+        return message
+
+
+@pytest.mark.anyio
+async def test_whoever_looks_on_sees_protobuf():
+    """Interceptors on either side see the messages that the service has, and invocations work with them."""
+    asking, asked = Watching(), Watching()
+    async with cluster("n1", "c1", interceptors=[asking]) as ([node, caller], wires):
+        async with Server([node.service], interceptors=[asked]) as server:
+            wires.serve("n1:1", server.serve_stream)
+            assert await caller.ref("Ledger", "a").invoke("add", 3) == 3
+            assert asking.seen == asked.seen == {MessageProto}
+            await node.drain()
+
+
+@pytest.mark.anyio
+async def test_a_codec_of_the_users_is_asked():
+    """A server whose codec is another one than ours gives it the messages that it knows."""
+    types = set()
+
+    class Careful(Codec):
+        def decode(self, data, message_type):
+            types.add(message_type)
+            return super().decode(data, message_type)
+
+    assert Codec().is_usual
+    assert not Careful().is_usual
+    assert not Codec(max_elements=10).is_usual
+    async with cluster("n1", "c1") as ([node, caller], wires):
+        async with Server([node.service], codec=Careful()) as server:
+            wires.serve("n1:1", server.serve_stream)
+            assert await caller.ref("Ledger", "a").invoke("add", 3) == 3
+            assert MessageProto in types
+            assert WireMessage not in types
+            await node.drain()

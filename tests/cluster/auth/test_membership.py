@@ -1,0 +1,170 @@
+"""A node that has no certificate proves on each connection that it knows the secret of its cluster."""
+
+from itertools import pairwise
+
+import pytest
+
+from orbit_net._cluster.auth.membership_service import MembershipService
+from orbit_net.client import ChannelSettings, ConnectionPool
+from orbit_net.codec import Codec
+from orbit_net.errors import NetworkError, RpcError
+from orbit_net.health import HealthRegistry, OrbitHealthService
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.shared import HealthCheckRequest, ProofProto
+from orbit_net.proto.orbit.shared.services import HealthServiceStub, MembershipServiceBase, MembershipServiceStub
+from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.status import Status
+from orbit_net.testing import ChannelFor
+from support.patience import HANG
+
+pytestmark = [pytest.mark.anyio, pytest.mark.once]
+
+OLD, NEW = "a secret of the cluster", "the one that comes after it"
+N1 = NodeId("n1", "prod")
+
+
+def secured(*secrets, **options):
+    """Return the security of a node that knows these secrets."""
+    return ClusterSecurity(secret=ClusterSecret(*secrets), **options)
+
+
+class Visitors:
+    """A server with a health service, and who its clients have proved to be."""
+
+    def __init__(self, *services):
+        self.identities = []
+        self._services = [OrbitHealthService(HealthRegistry()), *services]
+
+    async def _note(self, call, proceed):
+        self.identities.append(call.peer.identity)
+        await proceed(call)
+
+    def channel(self, client=None):
+        """Return a channel of the node ``N1`` with the security ``client``."""
+        settings = ChannelSettings(connect_timeout=HANG)
+        settings = settings if client is None else client.introduced(N1, settings)
+        return ChannelFor(self._services, settings=settings, server_interceptors=[self._note])
+
+
+async def check(channel):
+    """Make a call."""
+    await HealthServiceStub(channel).check(HealthCheckRequest(), timeout=HANG)
+
+
+async def refusal(channel):
+    """Return why no call can be made."""
+    with pytest.raises(NetworkError) as caught:
+        await check(channel)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [([OLD], [OLD]), ([NEW, OLD], [OLD, NEW]), ([OLD], [NEW, OLD.encode()])])
+async def test_one_who_knows_the_secret_is_known(ours, theirs):
+    """Each call of the connection comes from the node, and the proof is made once a connection."""
+    visitors = Visitors(secured(*theirs).service)
+    async with visitors.channel(secured(*ours)) as channel:
+        for _ in range(3):
+            await check(channel)
+    assert visitors.identities == [None, N1, N1, N1]
+
+
+async def test_the_connections_of_a_pool_prove_it_too():
+    """Given what proves it; a node that has no secret has nothing to give."""
+    security, visitors = secured(OLD), Visitors(secured(OLD).service)
+    async with visitors.channel() as channel:
+        connector = channel.subchannel._connector
+        async with ConnectionPool(connector=lambda _: connector(), authenticate=security.prover(N1)) as pool:
+            await check(await pool.get_connection("there:1"))
+    assert visitors.identities == [None, N1]
+    assert ClusterSecurity().prover(N1) is None
+
+
+async def test_one_who_does_not_know_it_gets_no_connection():
+    """Nor does a call wait for one."""
+    visitors = Visitors(secured(NEW).service)
+    async with visitors.channel(secured(OLD)) as channel:
+        text = await refusal(channel)
+    assert "does not take this for a node: the proof is not that of a node of this cluster" in text
+    assert visitors.identities == [None]
+
+
+async def test_one_who_proves_nothing_is_a_client():
+    """It makes calls, and is nobody."""
+    visitors = Visitors(secured(OLD).service)
+    async with visitors.channel() as channel:
+        await check(channel)
+    assert visitors.identities == [None]
+
+
+async def test_a_server_that_does_not_know_the_secret_is_found_out():
+    """It takes every proof, and answers with what it makes up, or with what it was told."""
+
+    class Impostor(MembershipServiceBase):
+        async def prove(self, stream):
+            await stream.send_message(ProofProto(nonce=bytes(32)))
+            proof = await stream.recv_message()
+            await stream.send_message(ProofProto(code=proof.code))
+
+    async with Visitors(Impostor()).channel(secured(OLD)) as channel:
+        assert "does not know the secret of the cluster" in await refusal(channel)
+
+
+async def test_a_server_without_the_service():
+    """The text says what to do; where there may be nodes of Orbit-RS, it is taken for one."""
+    async with Visitors().channel(secured(OLD)) as channel:
+        assert "needs security.service among its services" in await refusal(channel)
+    async with Visitors().channel(secured(OLD, trusted=["10.0.0.0/8"])) as channel:
+        await check(channel)
+
+
+@pytest.mark.parametrize("other", ["server", "older", "short", "node", "code", "nothing"])
+async def test_a_code_is_good_for_one_proof(other):
+    """Not for another connection, another node, the other side, nor with a nonce of the client's choice."""
+    secret = ClusterSecret(OLD)
+    async with ChannelFor([MembershipService(secret)]) as channel:
+        with pytest.raises(RpcError) as caught:
+            async with MembershipServiceStub(channel).prove(timeout=HANG) as stream:
+                asked, own, node = (await stream.recv_message()).nonce, bytes(range(32)), str(N1)
+                if other == "older":
+                    asked = bytes(32)
+                if other == "short":
+                    own = b""
+                code = secret.prove(asked, own, node)
+                code = secret.answer(code, asked, own, node) if other == "server" else code
+                node = "prod:n2" if other == "node" else node
+                code = code[:-1] if other == "code" else code
+                if other != "nothing":
+                    await stream.send_message(ProofProto(nonce=own, node=node, code=code))
+                await stream.end()
+                await stream.recv_message()
+    assert caught.value.status is Status.PERMISSION_DENIED
+
+
+async def test_those_who_try_again_and_again_are_logged_once(caplog):
+    """A stranger cannot fill the disk by it."""
+    visitors = Visitors(secured(NEW).service)
+    for _ in range(5):
+        async with visitors.channel(secured(OLD)) as channel:
+            await refusal(channel)
+    lines = [record.getMessage() for record in caplog.records if record.name == "orbit_net.security"]
+    assert lines == [
+        "local was refused 1 times, the last time because it has not proved that it belongs to the cluster"
+    ]
+
+
+async def test_the_secret_changes_while_the_cluster_runs():
+    """Behind the old one, before it, alone: at each step nodes that are ahead and nodes that are behind connect."""
+    steps = [(OLD,), (OLD, NEW), (NEW, OLD), (NEW,)]
+    for behind, ahead in pairwise(steps):
+        for ours, theirs in ((behind, ahead), (ahead, behind)):
+            visitors = Visitors(secured(*theirs).service)
+            client = secured(OLD)
+            client.secret.replace(*ours)
+            async with visitors.channel(client) as channel:
+                await check(channel)
+            assert visitors.identities[-1] == N1
+
+
+def test_a_proof_is_made_of_three_small_messages():
+    """The codec of a node reads them whatever the server's own is."""
+    assert Codec().decode(Codec().encode(ProofProto(node="a:b"), ProofProto), ProofProto).node == "a:b"

@@ -1,0 +1,518 @@
+"""Mistakes of a user get an answer that says what was given, what is allowed, and where."""
+
+import math
+import signal
+import threading
+from datetime import timedelta
+
+import anyio
+import pytest
+from grpclib.metadata import Deadline
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_net._base.log.escape import printable
+from orbit_net.cli import main
+from orbit_net.client import (
+    Channel,
+    ConnectionPool,
+    HedgingPolicy,
+    MethodConfig,
+    OutlierDetection,
+    PickFirst,
+    Resolution,
+    ResolvedEndpoint,
+    RingHash,
+    RoundRobin,
+    ServiceConfig,
+)
+from orbit_net.errors import ConfigurationError, InvocationFailed, LocalProtocolError, RpcError
+from orbit_net.messaging import ActorServer
+from orbit_net.net import parse_target
+from orbit_net.server import Server, ServerSettings, stop_on_signals
+from orbit_net.status import Status
+from support.cluster import cluster
+from support.echo import Echo, EchoStub, RawCodec, running
+from support.memory import in_memory
+
+STREAMS = ["unary", "count", "sum", "chat"]
+LATE = [0, 0.0, -1, -0.5, -math.inf, timedelta(0), timedelta(seconds=-1)]
+NO_TIMEOUT = [math.nan, "1", b"1", True, [1], "1s"]
+
+
+class Counting(Echo):
+    """Counts the requests that reach it."""
+
+    def __init__(self):
+        self.seen = 0
+
+    async def unary(self, request):
+        self.seen += 1
+        return request
+
+    async def count(self, request):
+        self.seen += 1
+        yield request
+
+    async def sum(self, requests):
+        self.seen += 1
+        return b"%d" % len([request async for request in requests])
+
+    async def chat(self, stream):
+        self.seen += 1
+        async for message in stream:
+            await stream.send_message(message)
+
+
+async def call(stub, kind, **options):
+    """Make a call of one of the four kinds, to its end."""
+    if kind == "unary":
+        await stub.unary(b"x", **options)
+    elif kind == "count":
+        async for _ in stub.count(b"1", **options):
+            pass
+    elif kind == "sum":
+        await stub.sum([b"1"], **options)
+    else:
+        async with stub.chat(**options) as stream:
+            await stream.send_message(b"x", end=True)
+            async for _ in stream:
+                pass
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("kind", STREAMS)
+async def test_a_timeout_of_zero_or_less_has_passed(kind):
+    """The call ends with DEADLINE_EXCEEDED, and no request is sent; the next one is served."""
+    async with in_memory(Counting()) as (server, _, stub):
+        await call(stub, kind, timeout=60)
+        [connection] = server.connections
+        started = connection.wire.counters.opened
+        for timeout in LATE:
+            for late, options in ((stub, {"timeout": timeout}), (stub.having(timeout=timeout), {})):
+                with pytest.raises(RpcError) as caught:
+                    await call(late, kind, **options)
+                assert caught.value.status is Status.DEADLINE_EXCEEDED
+        await call(stub, kind, timeout=timedelta(minutes=1))
+        assert connection.wire.counters.opened == started + 1
+
+
+@pytest.mark.anyio
+async def test_a_timeout_that_has_passed_is_not_hedged_and_not_pooled():
+    """Nor do interceptors, hedging or a pool make a request of it."""
+    service = Counting()
+    hedging = MethodConfig(hedging=HedgingPolicy(max_attempts=3))
+    passed = []
+
+    async def looking(call, proceed):
+        passed.append(call.deadline.time_remaining())
+        await proceed(call)
+
+    async with Server([service], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        config = ServiceConfig(methods=(hedging,))
+        async with Channel(target, codec=RawCodec(), service_config=config, interceptors=[looking]) as channel:
+            for timeout in LATE:
+                with pytest.raises(RpcError) as caught:
+                    await EchoStub(channel).unary(b"x", timeout=timeout)
+                assert caught.value.status is Status.DEADLINE_EXCEEDED
+            assert set(passed) <= {0.0}
+        async with ConnectionPool(codec=RawCodec(), breaker=None) as pool:
+            stub = EchoStub(await pool.get_connection(target))
+            for timeout in LATE:
+                with pytest.raises(RpcError) as caught:
+                    await stub.unary(b"x", timeout=timeout)
+                assert caught.value.status is Status.DEADLINE_EXCEEDED
+            assert await stub.unary(b"x", timeout=timedelta(minutes=1)) == b"x"
+    assert service.seen == 1
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("timeout", NO_TIMEOUT)
+async def test_what_is_no_timeout(timeout):
+    """The error names and quotes it, wherever a call takes one; the channel lives on."""
+    async with running() as (_, channel, stub):
+        async with ConnectionPool(codec=RawCodec()) as pool:
+            pooled = EchoStub(await pool.get_connection(channel.target))
+            for make in (
+                lambda: stub.unary(b"x", timeout=timeout),
+                lambda: stub.chat(timeout=timeout),
+                lambda: stub.having(timeout=timeout),
+                lambda: EchoStub(channel, timeout=timeout),
+                lambda: pooled.unary(b"x", timeout=timeout),
+            ):
+                with pytest.raises(
+                    ConfigurationError, match=r"^timeout is .*; it must be seconds, as a number"
+                ) as caught:
+                    given = make()
+                    if hasattr(given, "__await__"):
+                        await given
+                assert repr(timeout) in str(caught.value)
+        assert await stub.unary(b"x", timeout=math.inf) == b"x"
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("deadline", [1.5, 3, "1", timedelta(seconds=1), math.nan])
+async def test_a_deadline_is_an_object_of_grpclib(deadline):
+    """A number is a timeout; the error says how to make a deadline."""
+
+    async def hasty(call, proceed):
+        call.deadline = deadline
+        await proceed(call)
+
+    async with running() as (_, channel, stub):
+        for make in (
+            lambda: stub.unary(b"x", deadline=deadline),
+            lambda: stub.having(deadline=deadline).unary(b"x"),
+        ):
+            with pytest.raises(ConfigurationError, match=r"^deadline is .*; it must be a grpclib\.metadata\.Deadline"):
+                await make()
+        assert await stub.unary(b"x", deadline=Deadline.from_timeout(60)) == b"x"
+        async with Channel(channel.target, codec=RawCodec(), interceptors=[hasty]) as other:
+            with pytest.raises(ConfigurationError, match=r"^deadline is "):
+                await EchoStub(other).unary(b"x")
+
+
+@pytest.mark.slow
+@given(st.text())
+def test_an_option_of_a_stub_that_is_none(name):
+    """``having`` names what it does not know, and what it knows."""
+    stub = EchoStub(Channel("h:1"))
+    known = ("timeout", "deadline", "metadata", "compression", "wait_for_ready", "retry", "hash_key")
+    if name in known:
+        assert getattr(stub.having(**{name: None}), name) is None
+    else:
+        with pytest.raises(TypeError) as caught:
+            stub.having(**{name: 3})
+        assert repr(name) in str(caught.value)
+        assert "timeout, deadline" in str(caught.value)
+
+
+@pytest.mark.parametrize("balancing", ["foo", "round_robin", RoundRobin, 5, [PickFirst()]])
+def test_a_policy_is_an_object(balancing):
+    """Not its name, nor its class; the classes are listed."""
+    for make in (
+        lambda: Channel("h:1", balancing=balancing),
+        lambda: ServiceConfig(balancing=balancing),
+        lambda: OutlierDetection(child=balancing),
+    ):
+        with pytest.raises(
+            ConfigurationError, match=r"is .*; it must be one of PickFirst\(\), RoundRobin\(\)"
+        ) as caught:
+            make()
+        assert repr(balancing) in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"interceptors": print}, "interceptors is <built-in function print>; it must be a list"),
+        ({"codec": "json"}, "codec is 'json'; it must be an object with encode"),
+        ({"codec": RawCodec}, "codec is <class 'support.echo.RawCodec'>; it must be an object with encode"),
+        ({"tls": True}, "tls is True; it must be a TlsConfig"),
+        ({"resolver": "dns"}, "resolver is 'dns'; it must be an object with resolve"),
+        ({"proxy": 3128}, "proxy is 3128; it must be a str"),
+        ({"settings": ServerSettings()}, "settings is ServerSettings.*; it must be a ChannelSettings"),
+        ({"connector": 5}, "connector is 5; it must be an async function"),
+        ({"dial": "h:1"}, "dial is 'h:1'; it must be an async function"),
+        ({"status_details_codec": 5}, r"status_details_codec is 5; it must be an object with decode\(\)"),
+        ({"resolve": 5}, "resolve is 5; it must be a ResolveSettings"),
+        ({"random": 5}, "random is 5; it must be a Random"),
+    ],
+)
+def test_the_options_of_a_channel(options, text):
+    """Each is checked where it is given."""
+    with pytest.raises(ConfigurationError, match=text):
+        Channel("h:1", **options)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"retry": "never"}, "retry is 'never'; it must be True, False, or a RetryPolicy"),
+        ({"hash_key": 5}, "hash_key is 5; it must be a str or bytes"),
+    ],
+)
+async def test_what_connections_ask_of_a_call_is_checked_before(options, text):
+    """It would go wrong in a task on which all calls depend: when nobody answers, or when the resolver does."""
+    async with Server([Echo()], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        resolved = anyio.Event()
+
+        class Slow:
+            authority = "x"
+
+            async def resolve(self):
+                await resolved.wait()
+                return Resolution(endpoints=[ResolvedEndpoint(addresses=(parse_target(target),))])
+
+        async with Channel("x:1", codec=RawCodec(), resolver=Slow(), balancing=RingHash()) as channel:
+            stub, replies = EchoStub(channel), []
+
+            async def good():
+                replies.append(await stub.having(hash_key="a").unary(b"x"))
+
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(good)
+                with pytest.raises(ConfigurationError, match=text):
+                    await stub.having(**options).unary(b"x")
+                resolved.set()
+            assert replies == [b"x"]
+        async with Channel("127.0.0.1:1", codec=RawCodec()) as unreachable:
+            with pytest.raises(ConfigurationError, match=text):
+                await EchoStub(unreachable).having(**options).unary(b"x")
+
+
+@pytest.mark.parametrize("channel", ["h:1", None, Channel])
+def test_a_stub_is_made_of_a_channel(channel):
+    """Not of a target, nor of the class."""
+    with pytest.raises(ConfigurationError, match=r"^channel is .*; it must be a Channel"):
+        EchoStub(channel)
+
+
+@pytest.mark.parametrize("metadata", [7, "ab", [("x",)], [1], [("x", "y", "z")], {1, 2}], ids=repr)
+def test_what_is_no_metadata(metadata):
+    """The error says what it is, and does not show it."""
+    with pytest.raises(
+        LocalProtocolError, match=f"^metadata is a mapping, or pairs .* this {type(metadata).__name__}$"
+    ):
+        EchoStub(Channel("h:1")).chat(metadata=metadata)
+
+
+@pytest.mark.parametrize(
+    ("services", "text"),
+    [
+        (Echo(), "services is <support.echo.Echo.*; it must be a list of services"),
+        ([Echo], r"<class 'support.echo.Echo'> is a class; a service is an object: Echo\(\)"),
+        (Echo, "services is <class 'support.echo.Echo'>; it must be a list of services"),
+        (None, "services is None; it must be a list of services"),
+        (5, "services is 5; it must be a list of services"),
+        (["Echo"], "'Echo' is not a service"),
+    ],
+)
+def test_the_services_of_a_server(services, text):
+    """A list of objects; anything else is named."""
+    with pytest.raises(ConfigurationError, match=text):
+        Server(services)
+
+
+@pytest.mark.anyio
+async def test_listening_on_a_server_that_has_ended():
+    """After its block, after a drain and after a close a server listens no more, and says so."""
+    ended = Server([Echo()], codec=RawCodec())
+    with pytest.raises(ConfigurationError, match="use it inside 'async with"):
+        await ended.listen("127.0.0.1:0")
+    async with ended:
+        pass
+    async with Server([Echo()]) as drained, Server([Echo()]) as closed:
+        await drained.drain(timedelta(seconds=1))
+        closed.close()
+        for server in (ended, drained, closed):
+            with pytest.raises(ConfigurationError, match="listens no more"):
+                await server.listen("127.0.0.1:0")
+            with pytest.raises(ConfigurationError, match="listens no more"):
+                await server.serve("127.0.0.1:0")
+    with pytest.raises(ConfigurationError, match=r"^grace is 'x'; it must be at least 0 seconds"):
+        await drained.drain("x")
+
+
+def test_signals_reach_the_main_thread_only(anyio_backend):
+    """``stop_on_signals`` says so in any other thread."""
+    caught = []
+
+    async def serve():
+        async with Server([Echo()]) as server:
+            with pytest.raises(ConfigurationError, match=r"in the thread 'side'; signals reach the main thread only"):
+                await stop_on_signals(server, signals=(signal.SIGUSR1,))
+            caught.append(True)
+
+    thread = threading.Thread(target=lambda: anyio.run(serve, backend=anyio_backend), name="side")
+    thread.start()
+    thread.join()
+    assert caught
+
+
+@pytest.mark.anyio
+async def test_what_is_no_signal():
+    """The names of signals are none."""
+    async with Server([Echo()]) as server:
+        with pytest.raises(ConfigurationError, match=r"^signals is \['SIGTERM'\]; it must be signals"):
+            await server.serve("127.0.0.1:0", signals=["SIGTERM"])
+
+
+CONFIG = {
+    "methodConfig": [
+        {
+            "name": [{"service": "a.B", "method": "C"}],
+            "retryPolicy": {
+                "maxAttempts": 3,
+                "initialBackoff": "0.1s",
+                "maxBackoff": "1s",
+                "backoffMultiplier": 2,
+                "retryableStatusCodes": ["UNAVAILABLE"],
+            },
+        },
+        {"name": [{}], "hedgingPolicy": {"maxAttempts": 2}},
+    ],
+    "retryThrottling": {"maxTokens": 10, "tokenRatio": 0.1},
+    "healthCheckConfig": {"serviceName": "x"},
+    "loadBalancingConfig": [
+        {
+            "outlier_detection": {
+                "interval": "1s",
+                "successRateEjection": {"minimumHosts": 3},
+                "failurePercentageEjection": {"threshold": 50},
+                "childPolicy": [{"round_robin": {}}],
+            }
+        }
+    ],
+}
+
+
+def objects(value, path=""):
+    """Yield the path and the value of every JSON object in which keys are names of settings."""
+    if isinstance(value, dict):
+        if not path.endswith("]") or ("Config[" not in path.replace("methodConfig[", "") and "Policy[" not in path):
+            yield path, value
+        for key, part in value.items():
+            yield from objects(part, f"{path}.{key}")
+    elif isinstance(value, list):
+        for index, part in enumerate(value):
+            yield from objects(part, f"{path}[{index}]")
+
+
+def test_an_unknown_key_of_a_service_config_is_ignored_and_logged(caplog):
+    """Wherever it is, the config is the same as without it, and the warning has its path and the known keys."""
+    import copy
+
+    expected = repr(ServiceConfig.from_json(CONFIG))
+    assert caplog.messages == []
+    for place in range(len(list(objects(CONFIG)))):
+        config = copy.deepcopy(CONFIG)
+        path, part = list(objects(config))[place]
+        part["odd\nkey"] = 1
+        caplog.clear()
+        assert repr(ServiceConfig.from_json(config)) == expected
+        [message] = caplog.messages
+        assert printable(f"{path}.odd\nkey".lstrip(".")) + "; known here: " in message
+
+
+def test_a_misspelt_key_of_a_service_config(caplog):
+    """The warning shows the right spelling."""
+    Channel("h:1", service_config='{"methodConfigs": []}')
+    assert "unknown key methodConfigs; known here: methodConfig, " in caplog.text
+
+
+class Static:
+    """An actor with a static method."""
+
+    @staticmethod
+    async def add(amount):
+        return amount
+
+
+class Klass:
+    """An actor with a class method."""
+
+    @classmethod
+    async def add(cls, amount):
+        return amount
+
+
+class Selfless:
+    """An actor whose method lacks self."""
+
+    async def add():
+        return 1
+
+
+class Generating:
+    """An actor whose method is a generator."""
+
+    async def add(self):
+        yield 1
+
+
+class Hooked:
+    """An actor whose hook is not async."""
+
+    async def add(self):
+        return 1
+
+    def on_activate(self):
+        return 1
+
+
+class Made:
+    """An actor with another way of making it, which is no method to invoke."""
+
+    @classmethod
+    def of(cls, reference):
+        return cls()
+
+    async def add(self):
+        return 1
+
+
+@pytest.mark.parametrize(
+    ("actor", "text"),
+    [
+        (Static, r"Static.add is a @staticmethod, .* 'async def add\(self, ...\)'"),
+        (Klass, r"Klass.add is a @classmethod, .* 'async def add\(self, ...\)'"),
+        (Selfless, "Selfless.add has no place for self"),
+        (Generating, "Generating.add is an async generator"),
+        (Hooked, r"Hooked.on_activate is not 'async def'; it must be 'async def on_activate\(self\)'"),
+    ],
+)
+def test_the_methods_of_actors(actor, text):
+    """A class is refused when it is registered, not when it is first invoked."""
+    with pytest.raises(ConfigurationError, match=text):
+        ActorServer().register(actor)
+    ActorServer().register(Made, factory=Made.of)
+
+
+class Big:
+    """An actor of large words."""
+
+    log = gates = None
+
+    def __init__(self, reference):
+        self.given = 0
+
+    async def take(self, text):
+        self.given += 1
+        return self.given
+
+    async def give(self, size):
+        return "x" * size
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("local", [False, True])
+async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
+    """Arguments and values that are too large for a message are refused on the actor's own node too."""
+    async with cluster("n1", "c1", actor=Big) as ([node, caller], _):
+        ref = (node if local else caller).ref("Big", "a")
+        with pytest.raises(ConfigurationError, match=r"\d+ bytes are more than the 4000000 of a message"):
+            await ref.invoke("take", "x" * 4_100_000)
+        assert await ref.invoke("take", "x" * 3_000_000) == 1
+        with pytest.raises(
+            InvocationFailed, match="the value of 4100002 bytes is larger than the 4000000 of a message"
+        ):
+            await ref.invoke("give", 4_100_000)
+        assert len(await ref.invoke("give", 3_000_000)) == 3_000_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("extra", [[], ["--check"]])
+def test_generated_code_cannot_go_below_a_file(tmp_path, capsys, extra):
+    """One line that names the place, and the exit status 1."""
+    (tmp_path / "a.proto").write_text('syntax = "proto3"; package a; message M {}')
+    (tmp_path / "file").write_text("")
+    arguments = ["gen", "-I", str(tmp_path), "--out", str(tmp_path / "file" / "below"), str(tmp_path / "a.proto")]
+    assert main(arguments + extra) == 1
+    error = capsys.readouterr().err
+    assert str(tmp_path / "file" / "below") in error
+    assert len(error.splitlines()) == 1
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["a.proto", "file"]

@@ -1,0 +1,132 @@
+"""What ``orbit-net serve`` takes for something to serve."""
+
+import sys
+
+import pytest
+
+from orbit_net._cluster.node.application import find_application, new_node, new_server
+from orbit_net.errors import ConfigurationError
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.server import Server
+from support.bank_node import Counter
+from support.echo import Echo
+
+pytestmark = pytest.mark.once
+
+MODULE = """
+from orbit_net.server import Server
+from support.bank_node import Counter
+from support.echo import Echo, RawCodec
+
+service = Echo()
+services = [Echo]
+mixed = [Echo(), Counter]
+number = 5
+
+
+def made():
+    return Echo()
+
+
+def server():
+    return Server([Echo()], codec=RawCodec())
+
+
+def of_config(config):
+    return [Counter] if config.node.name == "a" else []
+
+
+def of_two(one, other): ...
+
+
+async def late():
+    return Echo()
+
+
+class Shelf:
+    service = Echo()
+"""
+
+
+@pytest.fixture(autouse=True)
+def shop(tmp_path, monkeypatch):
+    """A module in the working directory."""
+    (tmp_path / "shop.py").write_text(MODULE, "utf-8")
+    (tmp_path / "broken.py").write_text("import no_such_module\n", "utf-8")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    yield
+    sys.modules.pop("shop", None)
+
+
+@pytest.fixture
+def config():
+    """That of a node."""
+    return NodeConfig.load(environment={}, node={"name": "a"})
+
+
+@pytest.mark.parametrize("name", ["service", "services", "made", "server", "Shelf.service"])
+def test_a_server(name):
+    """A service, its class, a list, a function, or a whole server."""
+    server = new_server(f"shop:{name}")
+    assert isinstance(server, Server)
+    assert "/test.Echo/Unary" in server._handlers
+    assert ("/grpc.health.v1.Health/Check" in server._handlers) == (name != "server")
+
+
+@pytest.mark.parametrize(
+    ("name", "types", "serves"),
+    [("service", (), True), ("mixed", ("Counter",), True), ("of_config", ("Counter",), False), ("made", (), True)],
+)
+def test_a_node(name, types, serves, config):
+    """On a node there may be actors, too, and functions are given its configuration if they want it."""
+    node = new_node(config, find_application(f"shop:{name}"))
+    assert node.actors.actors.addressable_types == types
+    assert ("/test.Echo/Unary" in node.server._handlers) == serves
+
+
+def test_a_node_that_is_made_already(config):
+    """It is served as it is."""
+    node = OrbitNode(config, [Echo()])
+    assert new_node(config, node) is node
+    assert new_node(config, lambda _: node) is node
+    assert new_node(config).actors.actors.addressable_types == ()
+
+
+@pytest.mark.parametrize(
+    ("place", "text"),
+    [
+        ("shop", "'shop' names no object; it must be MODULE:OBJECT"),
+        (":x", "':x' names no object"),
+        ("shop:lost", "shop has no 'lost'"),
+        ("shop:Shelf.lost", "shop has no 'Shelf.lost'"),
+        ("shopp:x", "there is no module 'shopp' in "),
+        ("shop.inner:x", "there is no module 'shop.inner' in "),
+        ("shop:number", "5 is neither a service nor the class of an actor"),
+        ("shop:mixed", "Counter is an actor, and actors live on a node"),
+        ("shop:of_config", "of_config cannot be called: it needs the configuration of a node"),
+        ("shop:late", "late is an async function; it must be a plain one"),
+    ],
+)
+def test_what_cannot_be_served(place, text):
+    """Each mistake is told in one line."""
+    with pytest.raises(ConfigurationError) as caught:
+        new_server(place)
+    assert str(caught.value).startswith(text)
+
+
+def test_more_parameters_than_there_are(config):
+    """A function gets the configuration, and nothing else."""
+    with pytest.raises(ConfigurationError, match="of_two cannot be called: it needs more than the configuration"):
+        new_node(config, find_application("shop:of_two"))
+
+
+def test_a_module_that_fails_itself():
+    """What it needs is told as Python tells it."""
+    with pytest.raises(ModuleNotFoundError, match="no_such_module"):
+        find_application("broken:x")
+
+
+def test_counter_is_an_actor(config):
+    """A class without a mapping of methods is one."""
+    assert new_node(config, Counter).actors.actors.addressable_types == ("Counter",)

@@ -1,0 +1,45 @@
+"""``make demo`` when something is not as it should be; that all goes well is for ``.ci/run`` to see."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.patience import HANG
+
+pytestmark = pytest.mark.once
+
+ROOT = Path(__file__).parents[3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "environment", "expected", "logged"),
+    [
+        ([], {"ORBIT_NET_RAFT_TICK": "never"}, "node a to run, and not to end with exit code", "ORBIT_NET_RAFT_TICK"),
+        (["etcd"], {"ETCD": "", "PATH": ""}, "an etcd: install it", None),
+    ],
+    ids=["a node that does not start", "no etcd"],
+)
+def test_a_surprise(arguments, environment, expected, logged, tmp_path):
+    """The demo ends with exit code 1, what was expected, and where the logs are."""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path), **environment}
+    command = [sys.executable, str(ROOT / "scripts" / "demo.py"), *arguments]
+    found = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG, check=False)
+    assert (found.returncode, found.stderr) == (1, "")
+    assert f"Expected was {expected}" in found.stdout
+    folder = Path(re.search(r"The logs of the nodes: (.*)/\*\.log", found.stdout)[1])
+    assert folder.parent == tmp_path
+    if logged is not None:
+        assert logged in (folder / "a.log").read_text("utf-8")
+
+
+def test_the_picture_loads_nothing():
+    """Whoever reads the documentation tells nobody of it, and needs no network for it."""
+    picture = (ROOT / "docs" / "top.svg").read_text("utf-8")
+    assert len(picture) < 60_000
+    assert set(re.findall(r"url\((.)", picture)) == {"#"}
+    assert re.findall(r"(?:href|src|@import)", picture) == []

@@ -1,0 +1,204 @@
+"""The rules by which nodes agree on the homes of transactional state."""
+
+from dataclasses import replace
+from itertools import permutations
+
+import pytest
+
+from orbit_net._cluster.directory.placement import choose
+from orbit_net._cluster.node.homes.core import MEMORY, HomesCore, Record, merge_states, shards_of
+from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, view_from_proto, view_to_proto
+from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net.errors import DecodeError, TransactionRefused
+from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
+from orbit_net.proto.orbit.node import HomesView
+from orbit_net.transactions import Stored, TransactionId
+
+A, B, C, D = map(NodeId, "abcd")
+
+
+def core(name, log_id, peers="abc", *, fresh=True, used=False, record=None, joins=False):
+    made = HomesCore(NodeId(name), set(map(NodeId, peers)), log_id, record or Record(fresh=fresh), joins=joins)
+    made.used = used
+    return made
+
+
+def tell(sender, receiver):
+    receiver.views[sender.node] = view_from_proto(view_to_proto(sender.view))
+    receiver.record = receiver.advance(receiver.peers)
+
+
+def meet(*cores):
+    for _ in range(3):
+        for sender, receiver in permutations(cores, 2):
+            if sender.node in receiver.peers:
+                tell(sender, receiver)
+    return cores
+
+
+def founded():
+    return meet(core("a", 10), core("b", 20), core("c", 30))
+
+
+def serves(node):
+    return node.failure() is None and node.pending() is None
+
+
+def test_empty_nodes_found_a_cluster_only_when_all_peers_have_answered():
+    a, b = meet(core("a", 10), core("b", 20))
+    assert "waits for an answer from c" in a.pending()
+    nodes = meet(a, b, core("c", 30))
+    assert [(serves(node), node.owned) for node in nodes] == [(True, {A}), (True, {B}), (True, {C})]
+
+
+def test_empty_node_waits_until_another_has_recorded_its_log():
+    a, b = core("a", 10, "ab"), core("b", 20, "ab")
+    tell(b, a)
+    assert "waits for another node" in a.pending()
+    tell(a, b)
+    tell(b, a)
+    assert serves(a)
+
+
+@pytest.mark.parametrize("keeps_record", [False, True])
+def test_node_with_another_log_has_lost_its_shard(keeps_record):
+    a, b, _ = founded()
+    wiped = core("b", 21, record=b.record if keeps_record else None)
+    meet(a, wiped)
+    assert "b has lost the transaction log of shard b" in wiped.failure()
+    assert serves(a)
+    assert serves(meet(a, b)[1]), "the old folder is accepted when it comes back"
+
+
+def test_two_wiped_nodes_do_not_found_a_second_record():
+    _, _, c = founded()
+    a, b = meet(core("a", 11), core("b", 21))
+    assert not serves(a)
+    meet(a, b, c)
+    assert (a.lost, b.lost, c.lost) == ({A}, {B}, set())
+
+
+def test_old_folder_is_rejected_after_its_loss_was_accepted():
+    a, old, _ = founded()
+    _, new = meet(a, core("b", 21))
+    new.record = new.claim(new.record, new.lost)
+    meet(a, new)
+    assert serves(new)
+    meet(a, old)
+    assert old.lost == {B}
+
+
+def test_copy_of_a_folder_from_before_it_received_a_shard_has_lost_that_shard():
+    a, b, _ = founded()
+    before = b.record
+    b.record = b.claim(b.record, [C])
+    meet(a, b)
+    b.record = before
+    meet(a, b)
+    assert b.lost == {C}
+
+
+def test_node_that_has_lost_only_its_record_gets_it_from_the_others():
+    a, _, _ = founded()
+    _, b = meet(a, core("b", 20, "ab", fresh=False, used=True))
+    assert (serves(b), b.owned) == (True, {B})
+
+
+def test_added_node_adopts_the_shards_and_owns_none():
+    a, _, _ = founded()
+    _, d = meet(a, core("d", 40, "abcd", joins=True))
+    assert (serves(d), d.owned, d.view.homes.keys()) == (True, set(), {A, B, C})
+
+
+def test_folders_of_an_earlier_release_serve_at_once_and_are_recorded_one_by_one():
+    a = core("a", 10, fresh=False, used=True)
+    assert serves(a)
+    a.views |= {B: None, C: None}
+    a.record = a.advance(a.peers)
+    _, b = meet(a, core("b", 20, fresh=False, used=True))
+    assert serves(b)
+    assert a.record.homes[B].log_id == 20
+    _, wiped = meet(a, core("c", 31))
+    assert wiped.lost == {C}
+
+
+def test_empty_node_among_used_folders_of_an_earlier_release_has_lost_its_shard():
+    a, b = meet(core("a", 10, "ab", fresh=False, used=True), core("b", 21, "ab"))
+    assert (serves(a), b.lost) == (True, {B})
+
+
+def test_joining_node_does_not_guess_the_shards_of_an_earlier_release():
+    d = core("d", 40, "ad", joins=True)
+    d.views[A] = None
+    d.record = d.advance(d.peers)
+    assert "waits for its peers to be upgraded" in d.pending()
+
+
+def test_used_folders_with_different_peers_both_refuse_and_name_the_difference():
+    a, b = meet(core("a", 10, "ab", fresh=False, used=True), core("b", 20, "abc", fresh=False, used=True))
+    assert "a places transactional state on a, b, but b on a, b, c" in a.failure()
+    assert "b places transactional state on a, b, c, but a on a, b" in b.failure()
+
+
+def test_node_of_another_restore_is_refused():
+    a, b, _ = founded()
+    b.record = replace(b.record, origin="1f")
+    meet(a, b)
+    assert "do not come from the same restore" in a.failure()
+
+
+def test_two_homes_of_one_version_are_refused():
+    a, b, _ = founded()
+    for node in (a, b):
+        node.record = node.claim(node.record, [C])
+    meet(a, b)
+    assert "a has shard c in log a of a, but b in log 14 of b" in a.failure()
+
+
+@pytest.mark.parametrize(("log_id", "fresh"), [(MEMORY, False), (20, True)])
+def test_node_in_memory_may_restart_and_may_get_a_folder(log_id, fresh):
+    a, _ = meet(core("a", 10, "ab"), core("b", MEMORY, "ab", fresh=False))
+    _, b = meet(a, core("b", log_id, "ab", fresh=fresh))
+    assert (serves(b), b.owned) == (True, {B})
+
+
+def test_single_node_keeps_its_shard_under_a_new_name():
+    a = core("a", 10, "a")
+    renamed = core("b", 10, "b", record=a.advance(a.peers))
+    renamed.record = renamed.advance(renamed.peers)
+    assert (serves(renamed), renamed.owned) == (True, {A})
+
+
+@pytest.mark.parametrize(
+    "key", [StringKey("x"), StringKey("7"), StringKey("no-key"), NoKey(), Int32Key(-7), Int64Key(7), Int64Key(2**62)]
+)
+def test_participant_accepts_the_shard_that_the_coordinator_chooses(key):
+    shards = [NodeId(f"n{number}") for number in range(50)]
+    actor = AddressableReference("Account", key)
+    assert choose(actor, shards) in shards_of(as_text(actor), shards)
+
+
+def test_merge_keeps_the_state_that_was_served_and_refuses_two():
+    actors = [AddressableReference("Account", StringKey(str(number))) for number in range(50)]
+    ours, theirs, both = (next(x for x in actors if shards_of(x, [A, B]) == want) for want in ({A}, {B}, {A, B}))
+    sides = {"ours": {A}, "theirs": {B}, "shards": [A, B]}
+    assert merge_states({ours: "1", theirs: "1"}, {ours: "2", theirs: "2", both: "2"}, **sides) == {
+        theirs: "2",
+        both: "2",
+    }
+    with pytest.raises(TransactionRefused, match="both as a number and as text"):
+        merge_states({both: "1"}, {both: "1"}, **sides)
+
+
+def test_states_and_history_survive_encoding_in_chunks():
+    actor = AddressableReference("Account", StringKey("a\nb"))
+    stored = Stored({actor: '"%s"' % ("é" * 70_000)}, (), ((actor, TransactionId.generate(A)),), {(B, 7): 3})
+    chunks = list(encode_states(stored))
+    assert decode_states(chunks) == stored
+    with pytest.raises(DecodeError):
+        decode_states(chunks[:-1])
+
+
+def test_view_without_homes_is_invalid():
+    with pytest.raises(DecodeError):
+        view_from_proto(HomesView(node="a"))

@@ -1,0 +1,382 @@
+"""One node by itself: what it serves, what it tells operators, who may ask, and how it ends."""
+
+import logging
+import os
+import signal
+import sys
+import time
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import count
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from orbit_net._cluster.node import operator_service
+from orbit_net._cluster.node.readiness import Stage
+from orbit_net.client import Channel, ChannelSettings
+from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError
+from orbit_net.model import AddressableReference, NodeId, key_of
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
+from orbit_net.proto.grpc.health.v1.services import HealthStub
+from orbit_net.proto.orbit.node import (
+    DrainRequest,
+    GetReportRequest,
+    ListTransactionsRequest,
+    NodePhase,
+    ResolveTransactionRequest,
+)
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.raft import UserCommand
+from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.status import Status
+from orbit_net.transactions import TransactionId, TransactionOperation
+from support.bank_node import Counter, Purse, purse
+from support.echo import Echo
+from support.patience import HANG
+
+pytestmark = pytest.mark.anyio
+
+
+def config(security=None, **sections):
+    """Return the configuration of a node that is alone, on any port."""
+    sections["node"] = {"name": "a", "listen": "127.0.0.1:0", "raft": True, "data": ":memory:"} | sections.get(
+        "node", {}
+    )
+    loaded = NodeConfig.load(environment={}, **sections)
+    return loaded if security is None else _with(loaded, security)
+
+
+def _with(loaded, security):
+
+    return replace(loaded, security=security)
+
+
+class Sleeper:
+    """Says that it has begun, and does not end."""
+
+    def __init__(self, begun):
+        self._begun = begun
+
+    async def sleep(self):
+        """Do so."""
+        self._begun.set()
+        await anyio.sleep_forever()
+
+
+@asynccontextmanager
+async def operated(node):
+    """Enter a node, and give the stub of an operator."""
+    with anyio.fail_after(HANG):
+        async with node, Channel(node.address) as channel:
+            yield OperatorServiceStub(channel)
+
+
+async def health(node, service):
+    """Return the status of a service, as a probe sees it."""
+    async with Channel(node.address) as channel:
+        return (await HealthStub(channel).check(HealthCheckRequest(service=service))).status.name
+
+
+async def test_what_it_tells():
+    """The report has what was done, under the names of the metrics."""
+    node = OrbitNode(config())
+    node.register(Counter)
+    node.take_part("Purse", Purse())
+    async with operated(node) as operator:
+        await node.wait_ready()
+        assert await node.actors.proxy(Counter, "x").add(2) == 2
+        async with node.transactions.coordinator.transaction() as transaction:
+            await transaction.add_operation(purse("ann"), "change", -10)
+        await operator.list_transactions(ListTransactionsRequest())
+        report = await operator.get_report(GetReportRequest())
+        assert (report.node_id, report.address, report.phase) == ("a", node.address, NodePhase.SERVING)
+        assert (report.not_ready, report.raft.role, report.raft.leader) == ([], "leader", "a")
+        assert [(one.node_id, one.votes, one.match_index) for one in report.raft.members] == [("a", True, 1)]
+        [member] = report.members
+        assert (member.node_id, member.address, member.actor_types) == ("a", node.address, ["Counter"])
+        [actor] = report.actors
+        assert (actor.type, actor.active, actor.invocations) == ("Counter", 1, {"value": 1})
+        assert (report.transactions.committed, report.transactions.aborted) == (1, 0)
+        methods = {method.method: method for method in report.methods}
+        asked = methods["/orbit.node.OperatorService/ListTransactions"]
+        assert asked.calls == {"OK": 1}
+        assert (sum(asked.latency.counts), len(asked.latency.counts)) == (1, len(asked.latency.bounds) + 1)
+        links = {link.target: link for link in report.links}
+        assert (links[node.address].state, links[node.address].errors) == ("ready", 0)
+
+
+async def test_a_type_that_comes_later():
+    """What is registered while the node runs is hosted from then on."""
+    node = OrbitNode(config())
+    async with operated(node) as operator:
+        await node.wait_ready()
+        node.register(Counter)
+        assert await node.actors.proxy(Counter, "x").add(1) == 1
+        assert (await operator.get_report(GetReportRequest())).members[0].actor_types == ["Counter"]
+
+
+async def test_alive_and_not_ready():
+    """A node that has no leader does not want calls, nor a new start."""
+    peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}
+    node = OrbitNode(config(peers=peers, node={"advertise": "127.0.0.1:1"}), [Echo()])
+    with anyio.fail_after(HANG):
+        async with node:
+            [target] = node.server.addresses
+            async with Channel(target) as channel:
+                stub = HealthStub(channel)
+                statuses = {
+                    name: (await stub.check(HealthCheckRequest(service=name))).status.name
+                    for name in ("liveness", "readiness", "", "orbit", "test.Echo")
+                }
+                report = await OperatorServiceStub(channel).get_report(GetReportRequest())
+            assert statuses == dict.fromkeys(statuses, "NOT_SERVING") | {"liveness": "SERVING"}
+            assert report.not_ready == ["no leader of Raft is known"]
+
+
+async def test_the_end_by_a_signal(caplog):
+    """It says so, hands over, lets calls end, and returns; each step has a line."""
+    caplog.set_level(logging.INFO, "orbit_net.node")
+    node = OrbitNode(config())
+    async with operated(node) as operator, anyio.create_task_group() as tasks:
+        await node.wait_ready()
+        assert await health(node, "readiness") == "SERVING"
+        await operator.get_report(GetReportRequest())
+
+        async def end():
+            await anyio.lowlevel.checkpoint()
+            os.kill(os.getpid(), signal.SIGTERM)
+
+        tasks.start_soon(end)
+        await node.run()
+        assert node.stage is Stage.GONE
+    steps = [record.step for record in caplog.records if hasattr(record, "step")]
+    assert steps == ["leadership", "actors", "peers", "calls"]
+    assert caplog.records[-1].getMessage() == "default:a has ended"
+
+
+async def test_a_second_signal():
+    """Whoever asks twice does not wait for an actor that does not end."""
+    begun = anyio.Event()
+
+    node = OrbitNode(config(drain={"actors": "1h"}))
+    node.register(Sleeper, factory=lambda _: Sleeper(begun))
+    with anyio.fail_after(HANG):
+        async with node, anyio.create_task_group() as tasks:
+            await node.wait_ready()
+
+            async def end():
+                await begun.wait()
+                os.kill(os.getpid(), signal.SIGTERM)
+                await node.wait_stage(Stage.LEAVING)
+                os.kill(os.getpid(), signal.SIGTERM)
+
+            tasks.start_soon(node.actors.ref("Sleeper", "x").invoke, "sleep")
+            tasks.start_soon(end)
+            await node.run()
+            tasks.cancel_scope.cancel()
+
+
+async def test_a_step_that_takes_too_long(caplog):
+    """Its limit is over, the log says so, and the next step begins."""
+    node = OrbitNode(config(drain={"actors": "20ms", "calls": "100ms"}))
+    begun = anyio.Event()
+
+    async def sleep():
+        with pytest.raises(ConnectionLost, match="its node is shutting down"):
+            await node.actors.ref("Sleeper", "x").invoke("sleep")
+
+    node.register(Sleeper, factory=lambda _: Sleeper(begun))
+    with anyio.fail_after(HANG):
+        async with node, anyio.create_task_group() as tasks:
+            await node.wait_ready()
+            tasks.start_soon(sleep)
+            await begun.wait()
+            await node.drain()
+            tasks.cancel_scope.cancel()
+    assert "default:a leaves: actors took longer than 0.02 s; it goes on without" in caplog.messages
+
+
+@pytest.mark.slow
+async def test_an_operator_has_it_leave():
+    """The answer comes before the end, and ``run`` returns as after a signal."""
+    node = OrbitNode(config())
+    async with operated(node) as operator:
+        await node.wait_ready()
+        await operator.drain(DrainRequest())
+        await node.run()
+        assert node.stage is Stage.GONE
+
+
+async def in_doubt(node):
+    """Have the node promise something to a coordinator that does not answer; return the transaction."""
+    identity = TransactionId.generate(NodeId("lost"))
+    operation = TransactionOperation("1", purse("ann"), "change", -10)
+    await node.transactions.participants.prepare(purse("ann"), identity, [operation])
+    return identity
+
+
+async def test_a_transaction_in_doubt():
+    """It is listed, and ends by the operator's word."""
+    node = OrbitNode(config())
+    node.take_part("Purse", Purse())
+    async with operated(node) as operator:
+        identity = await in_doubt(node)
+        [found] = (await operator.list_transactions(ListTransactionsRequest(in_doubt=True))).transactions
+        assert (found.transaction_id, found.coordinator, found.role) == (identity.id, "lost", "participant")
+        assert found.actors == ["Purse/ann"]
+        assert (await operator.get_report(GetReportRequest())).transactions.in_doubt == 1
+        answer = await operator.resolve_transaction(ResolveTransactionRequest(identity.id, commit=True))
+        assert answer.actors == ["Purse/ann"]
+        assert node.transactions.state(purse("ann")) == 90
+        with pytest.raises(RpcError) as caught:
+            await operator.resolve_transaction(ResolveTransactionRequest(identity.id, commit=True))
+        assert caught.value.status is Status.NOT_FOUND
+
+
+async def test_a_transaction_under_way():
+    """Its coordinator lists it, with the actors that it has so far."""
+    node = OrbitNode(config())
+    node.take_part("Purse", Purse())
+    async with operated(node) as operator:
+        async with node.transactions.coordinator.transaction() as transaction:
+            await transaction.add_operation(purse("ann"), "change", 1)
+            [found] = (await operator.list_transactions(ListTransactionsRequest())).transactions
+            assert (found.transaction_id, found.role, found.phase) == (transaction.id.id, "coordinator", "active")
+            assert found.actors == ["Purse/ann"]
+            assert (await operator.list_transactions(ListTransactionsRequest(in_doubt=True))).transactions == []
+        assert (await operator.list_transactions(ListTransactionsRequest())).transactions == []
+
+
+async def test_the_oldest_first(monkeypatch):
+    """As many as are asked for, and whether there are more; however much time passes while the list is made."""
+    seconds = count(1_000)
+    clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
+    monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", clocks)
+    node = OrbitNode(config())
+    node.take_part("Purse", Purse())
+    async with operated(node) as operator:
+        identities = [
+            TransactionId(f"{number:08x}-0000-4000-8000-000000000000", NodeId("lost"), number) for number in (3, 1, 2)
+        ]
+        for identity in identities:
+            actor = AddressableReference("Purse", key_of(identity.id))
+            await node.transactions.participants.prepare(actor, identity, [TransactionOperation("1", actor, "x", 1)])
+        answer = await operator.list_transactions(ListTransactionsRequest(limit=2))
+        assert [one.transaction_id[7] for one in answer.transactions] == ["1", "2"]
+        assert answer.more
+
+
+async def test_who_may_operate():
+    """With a secret, the machine of the node may; ``authorize`` has a word in everything."""
+    refused = []
+
+    def authorize(call):
+        refused.append(call.method)
+        return "not today" if call.method.endswith("Drain") else None
+
+    secret = ClusterSecret("a secret of a cluster")
+    node = OrbitNode(config(ClusterSecurity(secret=secret, authorize=authorize)))
+    async with operated(node) as operator:
+        assert (await operator.get_report(GetReportRequest())).node_id == "a"
+        with pytest.raises(RpcError, match="not today") as caught:
+            await operator.drain(DrainRequest())
+        assert caught.value.status is Status.PERMISSION_DENIED
+        assert node.stage is not Stage.LEAVING
+
+
+async def test_who_is_no_stranger(monkeypatch):
+    """From elsewhere it takes the proof of a node to change something, and nothing to look."""
+    monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
+    secret = ClusterSecret("a secret of a cluster")
+    security = ClusterSecurity(secret=secret)
+    async with operated(OrbitNode(config(security))) as operator:
+        assert (await operator.get_report(GetReportRequest())).node_id == "a"
+        with pytest.raises(RpcError, match="shows the certificate of a node"):
+            await operator.drain(DrainRequest())
+    node = OrbitNode(config(security))
+    with anyio.fail_after(HANG):
+        async with node:
+            settings = ChannelSettings(authenticate=security.prover(NodeId("a")))
+            async with Channel(node.address, settings=settings) as channel:
+                await OperatorServiceStub(channel).drain(DrainRequest())
+            await node.wait_stage(Stage.GONE)
+
+
+async def test_it_opens_once():
+    """Before it is opened nothing can be waited for, and after it was closed it is not opened again."""
+    node = OrbitNode(config())
+    with pytest.raises(ConfigurationError, match="async with"):
+        await node.run()
+    async with node:
+        assert repr(node).startswith("<OrbitNode default:a on 127.0.0.1:")
+    with pytest.raises(ConfigurationError, match="once"):
+        await node.open()
+
+
+@pytest.mark.once  # the others have no Prometheus
+async def test_an_end_before_the_begin():
+    """What fails first leaves nothing open of what would have come next."""
+    with anyio.fail_after(HANG):
+        async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener:
+            address = f"127.0.0.1:{listener.extra(anyio.abc.SocketAttribute.local_port)}"
+            node = OrbitNode(config(telemetry={"metrics": address}, directory={"kind": "raft"}))
+            with pytest.raises(ConfigurationError, match="in use"):
+                await node.open()
+        with pytest.raises(ConfigurationError, match="a list of services"):
+            OrbitNode(config(), Echo())
+
+
+async def test_raft_that_has_failed(monkeypatch):
+    """The node leaves, and ``run`` raises why: a new start may help, and whoever has started it can see to that."""
+    node = OrbitNode(config())
+    with anyio.fail_after(HANG):
+        async with node:
+            await node.wait_ready()
+
+            def fail(*_):
+                raise StorageError("the disk is full")
+
+            monkeypatch.setattr(node.raft.storage, "persist", fail)
+            with pytest.raises(Exception, match="disk is full"):
+                await node.raft.propose(UserCommand("x"))
+            with pytest.raises(StorageError, match="disk is full"):
+                await node.run(signals=())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("secret", [None, "a secret of a cluster"])
+async def test_a_directory_of_its_own(secret):
+    """With a Raft directory the node asks itself, as itself; what is registered later is known there."""
+    security = None if secret is None else ClusterSecurity(secret=ClusterSecret(secret))
+    node = OrbitNode(config(security, directory={"kind": "raft"}))
+    async with operated(node) as operator:
+        assert "it has not joined the directory yet" in (await operator.get_report(GetReportRequest())).not_ready
+        node.register(Counter)
+        assert await node.actors.proxy(Counter, "x").add(1) == 1  # which waits until it has joined
+        await node.wait_ready()
+        node.register(Sleeper)
+        await node.actors.directory.resolve_addressable(AddressableReference("Sleeper", key_of("x")))
+        [member] = (await operator.get_report(GetReportRequest())).members
+        assert (member.address, member.status, member.actor_types) == (node.address, "ACTIVE", ["Counter", "Sleeper"])
+        await node.drain()
+
+
+@pytest.mark.once  # the others have no Prometheus
+async def test_its_metrics(monkeypatch):
+    """Prometheus finds a page where the configuration says; without the extra, one line says what to install."""
+    node = OrbitNode(config(telemetry={"metrics": "127.0.0.1:0"}))
+    with anyio.fail_after(HANG):
+        async with node:
+            await node.wait_ready()
+            [address] = node._page.addresses
+            host, _, port = address.rpartition(":")
+            async with await anyio.connect_tcp(host, int(port)) as stream:
+                await stream.send(b"GET /metrics HTTP/1.1\r\n\r\n")
+                page = b"".join([part async for part in stream]).decode()
+    assert 'orbit_raft_leads{orbit_node="default:a"} 1.0' in page
+    monkeypatch.setitem(sys.modules, "orbit_net.telemetry.prometheus", None)
+    with pytest.raises(ConfigurationError, match="pip install"):
+        OrbitNode(config(telemetry={"metrics": "127.0.0.1:0"}))

@@ -1,0 +1,262 @@
+"""Peers that do not say who they are: asked and not waited for twice, required to, or not asked."""
+
+import json
+from functools import partial
+
+import anyio
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_net._cluster.actors.arguments import in_order, unwrapped
+from orbit_net._cluster.actors.introduction import Strangers
+from orbit_net._cluster.actors.reference import ActorProxy
+from orbit_net.client import BackoffPolicy, Channel
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.messaging import ActorNode, ActorRef, Link, LinkSettings
+from orbit_net.model import (
+    AddressableReference,
+    Invocation,
+    InvocationValue,
+    NodeCapabilities,
+    NodeId,
+    NodeInfo,
+    StringKey,
+)
+from orbit_net.proto.orbit.shared import MessageProto, NodeIdProto
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from support.cluster import FAST, cluster
+from support.orbit_rs import OrbitRsClient, OrbitRsNode
+from support.orbit_rs.connection import dynamic
+from support.outsiders import answers_to, invocation, outsider
+from support.patience import HANG, until_begun
+
+PEER = NodeId("orbit-rs")
+REFERENCE = AddressableReference("Ledger", StringKey("a"))
+FOREVER = 10_000.0
+"""Seconds of a wait that a test would not outlive."""
+
+
+def node_with(peer, **settings):
+    """Return a node of ours that knows ``peer`` as the one that hosts ledgers."""
+    host, port = peer.target.split(":")
+    infos = [NodeInfo(NodeId("n1"), "127.0.0.1", 1), NodeInfo(PEER, host, int(port), NodeCapabilities(("Ledger",)))]
+    backoff = BackoffPolicy(initial=0.01, maximum=0.05)
+    options = {"timeout": HANG, "connect_timeout": HANG, "backoff": backoff, **settings}
+    return ActorNode(NodeId("n1"), StaticNodeResolver(infos, local=NodeId("n1")), settings=LinkSettings(**options))
+
+
+def asked(peer):
+    """Return how often the peer was asked who it is, and how often for an invocation."""
+    contents = [message.content for message in peer.connection.received]
+    return (
+        sum(content.info_request is not None for content in contents),
+        sum(content.invocation_request is not None for content in contents),
+    )
+
+
+@pytest.mark.anyio
+async def test_what_was_learnt_is_remembered():
+    """The next stream to the same address does not wait again, and asks all the same; one to another address waits."""
+    strangers = Strangers()
+    invocation = Invocation(REFERENCE, "add", "[1]")
+    async with OrbitRsNode() as peer:
+        for wait in (0.05, FOREVER):
+            settings = LinkSettings(connect_timeout=HANG, greeting_wait=wait)
+            async with Link(NodeId("n1"), PEER, peer.target, settings=settings, strangers=strangers) as link:
+                answer = await link.ask(invocation, until=anyio.current_time() + HANG)
+                assert answer.content == InvocationValue("1")
+            assert (PEER, peer.target) in strangers
+            assert (PEER, "elsewhere:1") not in strangers
+        assert asked(peer) == (2, 2)
+
+
+def test_what_is_remembered_is_bounded():
+    """The oldest are forgotten, and those that have said who they are."""
+    strangers = Strangers()
+    for number in range(5_000):
+        strangers.note(PEER, f"host:{number}", strange=True)
+    assert len(strangers) == 4_096
+    assert (PEER, "host:0") not in strangers
+    strangers.note(PEER, "host:4999", strange=False)
+    assert (PEER, "host:4999") not in strangers
+
+
+@pytest.mark.anyio
+async def test_the_old_version_is_not_waited_for():
+    """The question that comes back is an answer; whatever may run twice is not tried again and again either."""
+    async with OrbitRsNode("old") as peer, node_with(peer, greeting_wait=FOREVER) as node:
+        with pytest.raises(OrbitError, match="sent the message back"):
+            await node.ref("Ledger", "one", idempotent=["add"]).invoke("add", 1)
+        assert asked(peer) == (1, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+@pytest.mark.parametrize("version", ["old", "new"])
+async def test_a_node_that_must_say_who_it_is_and_does_not_gets_nothing(version):
+    """Required: of all nodes, or of this one alone."""
+    said = []
+
+    async def ask(node, timeout):
+        with pytest.raises(OrbitError) as raised:
+            await node.ref("Ledger", "one", timeout=timeout).invoke("add", 1)
+        said.append(str(raised.value))
+
+    for settings in ({"greeting": "required"}, {"greetings": {PEER: "required"}}):
+        async with OrbitRsNode(version) as peer:
+            async with node_with(peer, connect_timeout=0.1, greeting_wait=0.01, **settings) as node:
+                # Before it was connected once, it can only say that it was not.
+                await until_begun(partial(ask, node), lambda: "who it is" in said[-1], first=0.3)
+            assert asked(peer)[1] == 0
+
+
+@pytest.mark.anyio
+async def test_a_node_that_is_not_asked():
+    """Skipped: nothing is sent but the invocation."""
+    async with OrbitRsNode() as peer, node_with(peer, greetings={PEER: "skipped"}) as node:
+        assert await node.ref("Ledger", "one").invoke("add", 1) == 1
+        assert asked(peer) == (0, 1)
+
+
+@pytest.mark.anyio
+async def test_our_own_nodes_are_waited_for_however_long_they_take():
+    """A node of ours says in its headers that it will introduce itself: it is never taken for a stranger."""
+    settings = LinkSettings(timeout=10.0, greeting_wait=1e-9, backoff=FAST.backoff)
+    async with cluster("n1", "c1", settings=settings) as ([node, caller], _):
+        assert await caller.ref("Ledger", "a").invoke("add", amount=2) == 2
+        assert not caller._links.get(node.node_id)._introduction.strange
+
+
+@pytest.mark.anyio
+async def test_named_arguments_without_a_known_order_are_refused():
+    """A bare reference does not know the method; nothing is sent."""
+    async with OrbitRsNode() as peer, node_with(peer, greeting_wait=0.01) as node:
+        with pytest.raises(ConfigurationError, match="use a proxy"):
+            await node.ref("Ledger", "one").invoke("add", amount=1)
+        assert asked(peer)[1] == 0
+        assert await node.ref("Ledger", "one").invoke("echo") == []
+
+
+@pytest.mark.anyio
+async def test_another_nodes_name_in_a_strangers_message_is_this_node():
+    """Whoever says no name means the node that it called; the actor is found by its owner all the same."""
+    async with cluster("n1", "n2") as (nodes, wires):
+        async with Channel("n1:1", connector=lambda: wires.connect("n1:1")) as channel:
+            async with OrbitRsClient(channel, patience=HANG) as client:
+                for key in range(8):
+                    assert await client.invoke("Ledger", str(key), "add", 1) == 1
+        assert all(node.actors.active for node in nodes)
+
+
+@pytest.mark.anyio
+async def test_a_peer_that_has_said_who_it_is_gets_error_protos():
+    """Before it has, what is no message at all is answered by an ``invocation_response_error`` too."""
+    async with cluster("n1") as (_, wires), Channel("n1:1", connector=lambda: wires.connect("n1:1")) as channel:
+        async with ConnectionServiceStub(channel).open_stream() as stream:
+            kinds = []
+            for number, source in enumerate((None, NodeIdProto(key="c1", namespace="default"), None), 1):
+                await stream.send_message(MessageProto(message_id=number, source=source))
+                answer = await stream.recv_message()
+                assert answer.message_id == number
+                kinds.append((answer.content.error is None, answer.content.invocation_response_error is None))
+            await stream.end()
+        assert kinds == [(True, False), (False, True), (False, True)]
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_large_invocations_are_held_back():
+    """A client that does not say who it is takes a refusal for the end: what has no room yet is not read."""
+    questions = [invocation(number, str(number), "add", f'[{number}, "{"x" * 1_000_000}"]') for number in range(40)]
+    async with cluster("n1") as ([node], wires), outsider(wires, node) as stub:
+        answers = await answers_to(stub, *questions)
+        assert [answers[number].invocation_response.value for number in range(40)] == [str(n) for n in range(40)]
+
+
+VALUES = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.lists, max_leaves=5)
+
+
+@pytest.mark.slow
+@given(st.lists(VALUES))
+def test_wrapped_arguments_come_out_as_they_went_in(values):
+    """Of whatever values."""
+    assert json.loads(unwrapped(Invocation(REFERENCE, "m", dynamic(values))).arguments) == values
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        '[{"value": 1, "type_name": "dynamic"}, 2]',
+        '[{"value": 1, "type_name": "dynamic", "more": 1}]',
+        '[{"value": 1, "type_name": "i32"}]',
+        '[{"type_name": "dynamic"}]',
+        '{"value": 1, "type_name": "dynamic"}',
+        '["dynamic"]',
+        '"dynamic"',
+        '["dynamic"',
+        "",
+    ],
+)
+def test_any_other_shape_stays(arguments):
+    """Only what its client writes is unwrapped."""
+    assert unwrapped(Invocation(REFERENCE, "m", arguments)).arguments == arguments
+
+
+class Shapes:
+    """Methods of all shapes."""
+
+    async def plain(self, a, b, c=3, d="x"):
+        """Take some."""
+
+    async def keyword(self, a, *, b=2, c=3):
+        """Take some by name alone."""
+
+    async def any_name(self, a, **names):
+        """Take any."""
+
+    async def odd(self, a, b=object(), c=1):  # noqa: B008
+        """Have a default that JSON has no form for."""
+
+
+class Caught:
+    """Keeps what a proxy sends."""
+
+    async def invoke(self, invocation, *, timeout, idempotent, via):
+        self.invocation = invocation
+        return "null"
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("method", "named", "expected"),
+    [
+        ("plain", {"b": 2, "a": 1}, [1, 2]),
+        ("plain", {"b": 2, "a": 1, "d": "y"}, [1, 2, 3, "y"]),
+        ("keyword", {"c": 9, "a": 1}, [1, 2, 9]),
+        ("any_name", {"a": 1}, [1]),
+        ("any_name", {"a": 1, "z": 1}, "have no order"),
+        ("odd", {"a": 1}, [1]),
+        ("odd", {"a": 1, "c": 2}, "put in order"),
+    ],
+)
+async def test_the_order_is_that_of_the_method(method, named, expected):
+    """Defaults fill what is left out between; what has no order is refused."""
+    caught = Caught()
+    await getattr(ActorProxy(Shapes, ActorRef(caught, REFERENCE)), method)(**named)
+    assert json.loads(caught.invocation.arguments) == named
+    if isinstance(expected, str):
+        with pytest.raises(ConfigurationError, match=expected):
+            in_order(caught.invocation)
+    else:
+        assert json.loads(in_order(caught.invocation).arguments) == expected
+
+
+@pytest.mark.parametrize(
+    "settings", [{"greeting": "no"}, {"greetings": {PEER: "no"}}, {"greetings": []}, {"greeting_wait": 0}]
+)
+def test_settings_are_checked(settings):
+    """Another word, and no time."""
+    with pytest.raises(ConfigurationError, match="greeting"):
+        LinkSettings(**settings)

@@ -1,0 +1,44 @@
+"""What observers of a proposer say to those of other nodes."""
+
+import pytest
+
+from orbit_net._cluster.raft.convert import append_from_proto, append_to_proto
+from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Entry
+from orbit_net._cluster.raft.storage.encoding import decode_entries, encode_entries
+from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto
+
+TRACE = (("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),)
+PLAIN, TRACED = Entry(1, 1, b'"a"', None, 5), Entry(1, 2, b'"b"', None, 5, TRACE)
+
+
+def sent(*entries, packed=True):
+    """Return the message on the wire, and the entries as the other node has them."""
+    message = append_to_proto(AppendEntriesRequest(1, "default:a", "default:b", 0, 0, entries), packed=packed)
+    return message, append_from_proto(AppendEntriesRequestProto.parse(bytes(message)), "default:b").entries
+
+
+@pytest.mark.parametrize("packed", [True, False])
+def test_it_travels_with_its_entry(packed):
+    """In the form that every node reads, so that one which does not know the field has the entry all the same."""
+    message, entries = sent(PLAIN, TRACED, packed=packed)
+    assert entries == (PLAIN, TRACED)
+    assert [entry.context for entry in entries] == [(), TRACE]
+    assert message.packed_entries == b""
+
+
+def test_entries_without_it_are_packed():
+    """Nothing is larger on the wire where nobody observes."""
+    message, entries = sent(PLAIN)
+    assert (message.entries, entries) == ([], (PLAIN,))
+
+
+def test_it_is_not_stored():
+    """After a restart nobody follows the entry any more."""
+    assert [entry.context for entry in decode_entries(encode_entries([TRACED]))] == [()]
+
+
+def test_too_much_of_it_is_left_out():
+    """And the entry comes as it is."""
+    long = Entry(1, 1, b'"a"', None, 5, (("baggage", "x" * 5_000),))
+    _, [entry] = sent(long)
+    assert (entry, entry.context) == (long, ())

@@ -1,0 +1,88 @@
+"""Which way a message takes: answers back by the open call, the rest by the transport."""
+
+import logging
+
+import pytest
+
+from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, TimeoutNow, VoteRequest, VoteResponse
+from orbit_net._cluster.raft.message_router import MessageRouter
+from orbit_net._cluster.raft.reply_queue import ReplyQueue
+from orbit_net._cluster.raft.reply_router import ReplyRouter
+
+pytestmark = pytest.mark.anyio
+
+REQUEST = VoteRequest(term=2, sender="default:a", target="default:b", last_log_index=0, last_log_term=0)
+ANSWER = VoteResponse(2, "default:a", "default:b", granted=True)
+
+
+class Transport:
+    """Notes what it is asked to do, or fails."""
+
+    def __init__(self):
+        self.sent = []
+        self.addresses = []
+        self.broken = False
+
+    def send(self, message):
+        if self.broken:
+            raise ValueError("no way")
+        self.sent.append(message)
+
+    def update_node_address(self, node, address):
+        self.addresses.append((str(node), address))
+
+    def __repr__(self):
+        return "<Transport>"
+
+
+@pytest.fixture
+def routes():
+    """A router, where it leaves answers, and its transport."""
+    replies, transport = ReplyRouter(), Transport()
+    return MessageRouter("default:a", replies, transport), replies, transport
+
+
+def test_answers_go_back_by_the_open_call(routes):
+    """And by the transport once that call has ended; requests always go by the transport."""
+    router, replies, transport = routes
+    queue = ReplyQueue()
+    replies.attach("default:b", queue)
+    router.send(ANSWER)
+    router.send(REQUEST)
+    router.send(TimeoutNow(2, "default:a", "default:b"))
+    assert list(queue._queue) == [ANSWER]
+    assert [type(message) for message in transport.sent] == [VoteRequest, TimeoutNow]
+    replies.detach("default:b", ReplyQueue())  # an older call of the same node ends late
+    router.send(ANSWER)
+    assert len(queue._queue) == 2
+    replies.detach("default:b", queue)
+    router.send(ANSWER)
+    assert transport.sent[-1] is ANSWER
+
+
+def test_a_full_queue_drops():
+    """A stream that takes nothing costs a bounded number of answers: Raft asks again."""
+    queue = ReplyQueue()
+    for index in range(1_000):
+        queue.put(AppendEntriesResponse(1, "default:a", "default:b", success=True, match=index))
+    assert len(queue._queue) == 256
+
+
+def test_the_transport_is_told_of_new_addresses(routes):
+    """Of the others', and only when something has changed."""
+    router, _, transport = routes
+    for _ in range(2):
+        router.update_addresses([("default:a", "a:1"), ("default:b", "b:1")])
+    assert transport.addresses == [("default:b", "b:1")]
+    router.update_addresses([("default:b", "b:2")])
+    assert transport.addresses[1:] == [("default:b", "b:2")]
+
+
+async def test_a_transport_that_fails_has_lost_a_message(routes, caplog):
+    """What a user's transport raises is logged, and the node goes on."""
+    router, _, transport = routes
+    transport.broken = True
+    with caplog.at_level(logging.ERROR):
+        router.send(REQUEST)
+    assert [record.getMessage() for record in caplog.records] == ["<Transport> failed"]
+    assert repr(router) == "<MessageRouter of default:a by <Transport>>"

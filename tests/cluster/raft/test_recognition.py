@@ -1,0 +1,325 @@
+"""Who may speak to a node of Raft: by the number of its cluster, by name, by certificate. And what nobody may say."""
+
+import json
+from contextlib import asynccontextmanager
+from functools import partial
+
+import anyio
+import pytest
+
+from orbit_net._cluster.raft.commands import decode_command
+from orbit_net._cluster.raft.storage.encoding import decode_membership, encode_membership
+from orbit_net.client import Channel, TlsConfig
+from orbit_net.errors import ConfigurationError, DecodeError, RpcError
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.consensus import (
+    AppendEntriesRequestProto,
+    LogEntryProto,
+    PeerMessageProto,
+    SnapshotChunkProto,
+    VoteRequestProto,
+)
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.raft import GrpcRaftTransport, Membership, RaftConsensus, RaftService, VoteRequest, start_raft_server
+from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.server import Server
+from orbit_net.status import Status
+from support.certificates import Authority
+from support.patience import HANG
+from support.raftmembers import running
+from support.settle import until
+
+pytestmark = pytest.mark.anyio
+
+SECRET = ClusterSecret("what the nodes know")
+
+
+@asynccontextmanager
+async def colleague(member, *, tls=None, knows=True):
+    """Give a stub to a member, and the metadata of somebody who has its log."""
+    number = member.consensus._driver.core.kinship.number
+    async with Channel(member.address, tls=tls) as channel:
+        yield RaftConsensusStub(channel), {"orbit-raft-cluster": str(number)} if knows else {}
+
+
+async def status(call):
+    """Return the status of a call; OK is None."""
+    try:
+        await call
+    except RpcError as error:
+        return error.status
+    return None
+
+
+# --- by the number of the cluster ----------------------------------------------------------------
+
+
+@pytest.mark.slow
+async def test_a_leader_that_a_node_has_never_heard_of():
+    """Whoever has the log may lead; whoever only has the name of a member may not."""
+    async with running("abc") as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        node = cluster["b"]
+        await until(lambda: node.store.values == {"x": 1})
+        term = node.consensus.get_current_term() + 1
+        async with colleague(node) as (stub, metadata):
+            for name, known, expected in (
+                ("c", False, Status.PERMISSION_DENIED),
+                ("new", False, Status.PERMISSION_DENIED),
+                ("b", True, Status.PERMISSION_DENIED),  # which is this node itself
+                ("new", True, None),
+            ):
+                request = AppendEntriesRequestProto(term=term, leader_id=name)
+                found = await status(stub.append_entries(request, metadata=metadata if known else {}, timeout=HANG))
+                assert found is expected, (name, known)
+                assert (node.consensus.get_current_term() == term) is (expected is None)
+
+
+async def test_one_call_speaks_for_one_node():
+    """The answers for another would go to whoever takes its name."""
+    async with running("abc") as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        async with colleague(leader) as (stub, metadata):
+            with pytest.raises(RpcError, match="default:y speaks for default:z as well") as caught:
+                async with stub.exchange(metadata=metadata, timeout=HANG) as stream:
+                    for name in "yyz":
+                        await stream.send_message(
+                            PeerMessageProto(vote_request=VoteRequestProto(term=1, candidate_id=name))
+                        )
+                    async for _ in stream:
+                        pass
+            assert caught.value.status is Status.INVALID_ARGUMENT
+
+
+async def test_answers_of_another_node_are_none():
+    """Two nodes have changed their places: nobody takes the one's word for the other's."""
+    async with running("abc") as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        one, other = (member for member in cluster if member is not leader)
+        leader.transport.update_node_address(one.consensus.node_id, other.address)
+        peer = leader.transport._peers[str(one.consensus.node_id)]
+        before = peer.connections
+        await leader.kv.put("x", 2)
+        await until(lambda: peer.connections > before + 2)
+        leader.transport.update_node_address(one.consensus.node_id, one.address)
+        await until(lambda: one.store.values == {"x": 2})
+
+
+# --- what is read --------------------------------------------------------------------------------
+
+NODES = ["default:a", "default:b"]
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {"voters": [1, "a", None]},
+        {"voters": "abc"},
+        {"voters": ["a", "b\n"]},
+        {"voters": ["a", "x" * 1_001]},
+        {"voters": ["("]},
+        {"voters": []},
+        {"learners": ["a"]},
+        {"voters": ["a"], "learners": ["a"]},
+        {"voters": [f"n{number}" for number in range(10_000)]},
+        {"voters": ["a"], "addresses": {f"n{number}": "n:1" for number in range(1_000)}},
+        {"voters": ["a"], "addresses": {"a": "::not an address::"}},
+        {"voters": ["a"], "addresses": {"a": "a:1\n"}},
+        {"voters": ["a"], "addresses": {"a": 7}},
+        {"voters": ["a"], "addresses": {"": "a:1"}},
+        {"voters": ["a"], "addresses": ["a"]},
+        {"voters": ["a"], "cluster": -1},
+        {"voters": ["a"], "cluster": 2**64},
+        {"voters": ["a"], "cluster": "1"},
+        {"voters": ["a" * 900 + str(number) for number in range(1_500)]},
+        ["a"],
+        5,
+        None,
+    ],
+    ids=lambda members: json.dumps(members)[:40],
+)
+async def test_members_that_no_cluster_can_have(members):
+    """Whoever says them is told, though he has the log; the node that was told them goes on."""
+    data = json.dumps(members).encode()
+    with pytest.raises(DecodeError, match="is not a membership"):
+        decode_membership(data)
+    async with running("a") as cluster:
+        node = await cluster.leader()
+        entry = LogEntryProto(term=9, index=1, membership=data)
+        append = AppendEntriesRequestProto(term=9, leader_id="b", entries=[entry])
+        head = SnapshotChunkProto(term=9, leader_id="b", last_index=9, last_term=9, membership=data)
+        async with colleague(node) as (stub, metadata):
+            options = {"metadata": metadata, "timeout": HANG}
+            assert await status(stub.append_entries(append, **options)) is Status.INVALID_ARGUMENT
+            assert await status(stub.install_snapshot([head], **options)) is Status.INVALID_ARGUMENT
+        await node.kv.put("x", 1)
+
+
+@pytest.mark.parametrize("data", [b"[" * 100_000, b"{", b"\xff"])
+async def test_what_is_no_json(data):
+    """However deep it is."""
+    for decode in (decode_membership, decode_command):
+        with pytest.raises(DecodeError):
+            decode(data)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        {"NodeJoin": {"key": "a", "address": 5}},
+        {"NodeJoin": {"key": ["a"]}},
+        {"NodeLeave": {"key": "a", "namespace": {"x": 1}}},
+        {"CoordinatorAssignment": {"transaction_id": 1, "coordinator": {"key": "a"}}},
+    ],
+)
+async def test_commands_of_the_wrong_types(command):
+    """A state machine gets names that are text."""
+    with pytest.raises(DecodeError, match="is not text"):
+        decode_command(json.dumps(command).encode())
+
+
+async def test_what_others_could_not_read_is_not_proposed():
+    """They would refuse the entry, and all that come after it, for ever."""
+    async with running("a") as cluster:
+        leader = await cluster.leader()
+        for node, address in ((NodeId("b\n"), "b:1"), (NodeId("b" * 2_000), "b:1")):
+            with pytest.raises(ConfigurationError, match="cannot be the members of a cluster: the name of a node is"):
+                await leader.consensus.add_node(node, address)
+        await leader.kv.put("x", 1)
+    with pytest.raises(ConfigurationError, match="printable text"):
+        RaftConsensus(NodeId("a\0"), [NodeId("a\0")])
+
+
+async def test_terms_that_fall_are_no_log():
+    """Entries of a later term than their leader's, or than those behind them."""
+    async with running("a") as cluster:
+        node = await cluster.leader()
+        async with colleague(node) as (stub, metadata):
+            for terms in ((3, 2), (10,)):
+                entries = [LogEntryProto(term=term, index=index) for index, term in enumerate(terms, 1)]
+                request = AppendEntriesRequestProto(term=9, leader_id="b", entries=entries)
+                found = await status(stub.append_entries(request, metadata=metadata, timeout=HANG))
+                assert found is Status.INVALID_ARGUMENT
+
+
+# --- by a proof ----------------------------------------------------------------------------------
+
+
+async def test_a_secret_is_given_once():
+    """To the consensus: its transport and its server go by it."""
+    security = ClusterSecurity(secret=SECRET)
+    async with running("abc", security=security) as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        joiner = await cluster.start("d", security=security)
+        await leader.consensus.add_node(NodeId("d"), joiner.address)
+        await until(lambda: joiner.store.values == {"x": 1})
+        stranger = await cluster.start("e", security=ClusterSecurity(secret=ClusterSecret("something else here")))
+        with pytest.raises(RpcError, match="does not take this for a node"):
+            await stranger.transport.send_vote_request(NodeId("a"), VoteRequest(9, "default:e", "", 0, 0))
+
+
+@pytest.mark.slow
+async def test_a_certificate_is_that_of_one_node(tmp_path):
+    """The authority has signed a web shop's too: that is no node, whatever it says, and has the log or not."""
+    authority = Authority()
+    ca = tmp_path / "ca.crt"
+    ca.write_bytes(authority.pem)
+
+    def tls(name):
+        pair = authority.issue(hosts=("localhost", "127.0.0.1", name)).write(tmp_path, name)
+        return TlsConfig(ca=ca, client_verification="required", **pair)
+
+    async with running("abc", security=lambda name: ClusterSecurity(tls=tls(name))) as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        node = next(member for member in cluster if member is not leader)
+        before = node.consensus.status()
+        for knows in (True, False):
+            async with colleague(node, tls=tls("shop"), knows=knows) as (stub, metadata):
+                for name in ("a", "b", "c", "x") if knows else ("shop",):
+                    append = AppendEntriesRequestProto(term=9, leader_id=name)
+                    vote = VoteRequestProto(term=9, candidate_id=name)
+                    options = {"metadata": metadata, "timeout": HANG}
+                    assert await status(stub.append_entries(append, **options)) is Status.PERMISSION_DENIED
+                    assert await status(stub.request_vote(vote, **options)) is Status.PERMISSION_DENIED
+        assert node.consensus.status().term == before.term
+        await leader.kv.put("x", 2)
+
+
+async def test_hosts_that_are_believed():
+    """Nodes of Orbit-RS prove nothing: those of a network that is trusted may speak for members."""
+    security = ClusterSecurity(secret=SECRET, trusted=["127.0.0.0/8"])
+    async with running("abc", security=security) as cluster:
+        leader = await cluster.leader()
+        node = next(member for member in cluster if member is not leader)
+        async with colleague(node, knows=False) as (stub, _):
+            answer = await stub.request_vote(
+                VoteRequestProto(term=0, candidate_id=leader.consensus.node_id.key), timeout=HANG
+            )
+            assert not answer.vote_granted
+            vote = VoteRequestProto(term=0, candidate_id="mallory")
+            assert await status(stub.request_vote(vote, timeout=HANG)) is Status.PERMISSION_DENIED
+
+
+# --- settings ------------------------------------------------------------------------------------
+
+
+async def test_one_security_for_a_node():
+    """What does not go together is told where it is given, or at the start."""
+    node, security = NodeId("a"), ClusterSecurity(secret=SECRET)
+    with pytest.raises(ConfigurationError, match="not both"):
+        GrpcRaftTransport(node, {}, tls=TlsConfig(), security=security)
+    for make in (GrpcRaftTransport, RaftConsensus):
+        with pytest.raises(ConfigurationError, match="security is 5"):
+            make(node, {}, security=5)
+    for ours, theirs, text in (
+        (None, {"security": security}, "another security than its RaftConsensus"),
+        (ClusterSecurity(), {"security": security}, "another security than its RaftConsensus"),
+        (security, {"tls": TlsConfig()}, "not both"),
+    ):
+        async with RaftConsensus(node, [node], security=ours) as consensus:
+            with pytest.raises(ConfigurationError, match=text):
+                await consensus.start(GrpcRaftTransport(node, {}, **theirs))
+    async with RaftConsensus(node, [node], security=security) as consensus:
+        async with GrpcRaftTransport(node, {}) as transport:
+            with pytest.raises(ConfigurationError, match="has connections already"):
+                await consensus.start(transport)
+        with pytest.raises(ConfigurationError, match="the place for tls"):
+            await start_raft_server(consensus, "127.0.0.1:0", tls=TlsConfig())
+    consensus = RaftConsensus(node, [node], security=ClusterSecurity(tls=TlsConfig()))
+    async with consensus:
+        with pytest.raises(ConfigurationError, match="plain text"):
+            await consensus.start(GrpcRaftTransport(node, {NodeId("b"): "http://b:1"}))
+
+
+async def test_a_transport_of_its_own_may_have_the_same(caplog):
+    """One that also makes calls before it runs."""
+    node, security = NodeId("a"), ClusterSecurity(secret=SECRET)
+    async with RaftConsensus(node, [node], security=security) as consensus, anyio.create_task_group() as tasks:
+        async with GrpcRaftTransport(node, {}, security=security) as transport:
+            await consensus.start(transport)
+            # A user's server may have the service of the security already.
+            serve = partial(start_raft_server, consensus, "127.0.0.1:0", services=[security.service])
+            await tasks.start(serve)
+            await consensus.wait_leader(HANG)
+            tasks.cancel_scope.cancel()
+    assert "everybody who reaches" not in caplog.text
+
+
+@pytest.mark.parametrize("security", [None, ClusterSecurity(secret=SECRET)])
+async def test_what_is_open_is_said(security, caplog):
+    """Once, for a server that others than this machine reach."""
+    consensus = RaftConsensus(NodeId("a"), [NodeId("a")], security=security)
+    async with Server([RaftService(consensus)]) as server:
+        await server.listen("0.0.0.0:0")
+    assert ("a new node believes everybody" in caplog.text) is (security is None)
+
+
+def test_nobody_is_a_membership():
+    """It is written as nothing, and read back as it was written once."""
+    assert encode_membership(Membership()) == b""
+    assert decode_membership(b"{}") is None

@@ -1,0 +1,172 @@
+"""Snapshots of other nodes: one at a time, in a file of no name, bounded; and one that is given up leaves nothing."""
+
+import os
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import anyio
+import pytest
+
+from orbit_net._cluster.raft import snapshot_intake
+from orbit_net._cluster.raft.snapshot_intake import ReceivedState
+from orbit_net._cluster.raft.storage.encoding import encode_membership
+from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto, SnapshotChunkProto
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.raft import DurableStorage, Membership, RaftConfig
+from orbit_net.status import Status
+from support.patience import HANG
+from support.raftmembers import CONFIG, running
+from support.settle import until
+
+pytestmark = pytest.mark.anyio
+
+MIB = 1_048_576
+MEMBERS = encode_membership(Membership.of(["default:a", "default:b"]))
+
+
+def head(term, **fields):
+    """Return a first piece."""
+    values = {"leader_id": "b", "last_index": 99, "last_term": 1, "membership": MEMBERS} | fields
+    return SnapshotChunkProto(term=term, **values)
+
+
+def files(directory):
+    """Return what this process has open in a directory that has no name any more."""
+    names = []
+    for descriptor in Path("/proc/self/fd").iterdir():
+        try:
+            names.append(os.readlink(descriptor))
+        except OSError:
+            continue
+    return [name for name in names if name.startswith(str(directory)) and name.endswith("(deleted)")]
+
+
+@asynccontextmanager
+async def node(directory, **settings):
+    """Give a node with its storage in a directory, a stub to it, and the options of somebody who has its log."""
+    storage = DurableStorage(directory)
+    async with running("a", storage=storage, config=replace(CONFIG, **settings)) as cluster:
+        member = await cluster.leader()
+        await member.kv.put("x", 1)
+        number = member.consensus._driver.core.kinship.number
+        async with Channel(member.address) as channel:
+            options = {"metadata": {"orbit-raft-cluster": str(number)}, "timeout": HANG}
+            yield member, RaftConsensusStub(channel), options
+        assert member.consensus.snapshots.__repr__() == "<SnapshotIntake idle>"
+
+
+async def refusal(call):
+    """Return the status of a call that has to fail."""
+    with pytest.raises(RpcError) as caught:
+        await call
+    return caught.value.status
+
+
+@pytest.mark.slow
+async def test_a_snapshot_is_on_the_disk_while_it_comes(tmp_path):
+    """Beside the log, where there is room for it; another one waits, and is told so."""
+    async with node(tmp_path) as (member, stub, options):
+        names, more = sorted(os.listdir(tmp_path)), anyio.Event()
+
+        async def pieces():
+            yield head(9)
+            for _ in range(8):
+                yield SnapshotChunkProto(data=b" " * MIB)
+            await more.wait()
+            yield SnapshotChunkProto(data=b'{"y": 2}\n')
+
+        async def install():
+            answers.append(await stub.install_snapshot(pieces(), **options))
+
+        answers = []
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(install)
+            await until(lambda: files(tmp_path))
+            assert sorted(os.listdir(tmp_path)) == names
+            assert await refusal(stub.install_snapshot([head(9)], **options)) is Status.RESOURCE_EXHAUSTED
+            assert member.store.values == {"x": 1}
+            more.set()
+        [answer] = answers
+        assert (answer.success, answer.match_index) == (True, 99)
+        await until(lambda: member.store.values == {"y": 2})
+        await until(lambda: not files(tmp_path))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["cancelled", "too large", "silent", "no room"])
+async def test_one_that_is_given_up_leaves_nothing(tmp_path, monkeypatch, end):
+    """Whoever gives it up: the next one is taken in."""
+    monkeypatch.setattr(snapshot_intake, "_SILENCE", 0.2 if end == "silent" else HANG)
+    written = ReceivedState.write
+
+    def write(state, piece):
+        if end == "no room" and state.size:
+            raise OSError(28, "No space left on device")
+        written(state, piece)
+
+    monkeypatch.setattr(ReceivedState, "write", write)
+    async with node(tmp_path, max_snapshot=4 * MIB) as (member, stub, options):
+
+        async def pieces():
+            yield head(9)
+            for _ in range(8 if end == "too large" else 3):
+                yield SnapshotChunkProto(data=b" " * MIB)
+            await anyio.sleep_forever()
+
+        if end == "cancelled":
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(lambda: stub.install_snapshot(pieces(), **options))
+                await until(lambda: files(tmp_path))
+                tasks.cancel_scope.cancel()
+        else:
+            expected = Status.DEADLINE_EXCEEDED if end == "silent" else Status.RESOURCE_EXHAUSTED
+            assert await refusal(stub.install_snapshot(pieces(), **options)) is expected
+        await until(lambda: not files(tmp_path) and "idle" in repr(member.consensus.snapshots))
+        await member.kv.put("x", 2)
+
+
+async def test_one_of_an_old_leader_makes_way(tmp_path):
+    """Its term is over while it is on its way: it is refused at the next piece, for the new leader has one as well."""
+    async with node(tmp_path) as (member, stub, options):
+
+        async def pieces():
+            yield head(9)
+            await stub.append_entries(AppendEntriesRequestProto(term=10, leader_id="c"), **options)
+            while True:
+                yield SnapshotChunkProto(data=b" ")
+
+        answer = await stub.install_snapshot(pieces(), **options)
+        assert (answer.success, answer.term) == (False, 10)
+        assert member.store.values == {"x": 1}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"last_index": 0}, {"last_index": 2**62}, {"last_term": 10}, {"membership": b""}, {"leader_id": ""}],
+)
+async def test_a_snapshot_that_cannot_be(tmp_path, fields):
+    """It ends nowhere, or beyond all logs, or in the future, or names nobody."""
+    async with node(tmp_path) as (_, stub, options):
+        assert await refusal(stub.install_snapshot([head(9, **fields)], **options)) is Status.INVALID_ARGUMENT
+
+
+def test_a_received_state_is_read_as_often_as_one_likes(tmp_path):
+    """By several at the same time, small or large."""
+    for size in (10, 3 * MIB):
+        state = ReceivedState(tmp_path)
+        state.write(bytes(range(10)))
+        state.write(b"x" * size)
+        one, other = iter(state), iter(state)
+        first = next(one), next(other)
+        assert b"".join([first[0], *one]) == b"".join([first[1], *other]) == bytes(range(10)) + b"x" * size
+        assert repr(state) == f"<ReceivedState of {size + 10} bytes>"
+
+
+def test_the_limit_is_a_setting():
+    """A gigabyte by default."""
+    assert RaftConfig().max_snapshot == 2**30
+    with pytest.raises(ConfigurationError, match="max_snapshot is 0"):
+        RaftConfig(max_snapshot=0)

@@ -1,0 +1,307 @@
+"""States that are too large to be copied, written, sent or replaced while everything else waits."""
+
+import json
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import anyio
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_net._cluster.raft import compactor
+from orbit_net.errors import StorageError
+from orbit_net.model import NodeId
+from orbit_net.raft import (
+    CopyOnWriteDict,
+    DurableStorage,
+    Entry,
+    HardState,
+    KeyValueStore,
+    MemoryStorage,
+    RaftConfig,
+    RaftConsensus,
+    Snapshot,
+    UserCommand,
+)
+from support.patience import HANG
+from support.raftmembers import CONFIG, running
+from support.settle import until
+
+pytestmark = pytest.mark.anyio
+
+
+class Alone:
+    """The transport of a node that is a cluster by itself."""
+
+    async def run(self, receiver, *, task_status):
+        task_status.started()
+        await anyio.sleep_forever()
+
+    def send(self, message):
+        raise AssertionError(message)
+
+    def update_node_address(self, node_id, address):
+        pass
+
+
+@asynccontextmanager
+async def alone(machine, storage, **settings):
+    """Give a node that leads itself."""
+    node = NodeId("a")
+    config = RaftConfig(proposal_timeout=HANG, **settings)
+    async with RaftConsensus(node, [node], config, state_machine=machine, storage=storage) as consensus:
+        await consensus.start(Alone())
+        await consensus.wait_leader(40.0)
+        yield consensus
+
+
+def put(key, value):
+    return UserCommand({"Put": {"key": key, "value": value}})
+
+
+# --- the state -----------------------------------------------------------------------------------
+
+KEYS = st.integers(0, 20)
+
+
+@pytest.mark.slow
+@given(st.lists(st.one_of(st.tuples(KEYS, st.integers()), KEYS, st.none())))
+def test_what_is_frozen_stays_as_it_was(steps):
+    """Whatever is written afterwards; the dictionary itself is like any other."""
+    values, expected, frozen = CopyOnWriteDict(), {}, []
+    for step in steps:
+        if step is None:
+            frozen.append((values.freeze(), dict(expected)))
+        elif isinstance(step, tuple):
+            values[step[0]] = expected[step[0]] = step[1]
+        else:
+            assert values.pop(step, None) == expected.pop(step, None)
+    assert (values, len(values)) == (expected, len(expected))
+    for parts, then in frozen:
+        assert {key: value for part in parts for key, value in part.items()} == then
+
+
+def test_to_freeze_costs_the_same_for_many_keys():
+    """No key is looked at, and a write copies no more than its part."""
+    values = CopyOnWriteDict()
+    values.update(dict.fromkeys(range(50_000), 0))
+    parts = values.freeze()
+    values[7] = 1
+    assert sum(one is not other for one, other in zip(parts, values.freeze(), strict=True)) == 1
+    assert max(map(len, parts)) < 100
+
+
+@pytest.mark.slow
+@given(st.dictionaries(st.text(), st.text(max_size=40), max_size=30), st.integers(1, 50))
+def test_a_store_comes_back_from_pieces_of_any_size(values, size):
+    """A transport cuts them as it likes."""
+    store, other = KeyValueStore(), KeyValueStore()
+    store.values.update(values)
+    data = b"".join(store.snapshot_pieces())
+    for _ in other.restore_pieces(data[at : at + size] for at in range(0, len(data), size)):
+        assert not other.values  # a reader never sees a part
+    assert other.values == values
+
+
+class Counted:
+    """A value; ``gone`` is how many of them were let go of."""
+
+    gone = 0
+
+    def __del__(self):
+        Counted.gone += 1
+
+
+@pytest.mark.cpython
+def test_a_large_state_is_let_go_of_in_many_steps():
+    """To free it at once takes as long as an election timeout."""
+    store, freed = KeyValueStore(), []
+    store.values.update({str(number): Counted() for number in range(5_000)})
+    Counted.gone = 0
+    for _ in store.restore_pieces(iter([b'{"a": 1}\n'])):
+        freed.append(Counted.gone - sum(freed))
+    assert store.values == {"a": 1}
+    assert Counted.gone == 5_000
+    assert max(freed) < 500
+
+
+def test_a_store_reads_a_snapshot_without_lines():
+    """One JSON object, as one wrote them before."""
+    store = KeyValueStore()
+    list(store.restore_pieces(iter([b'{"a": ', b"[1, 2]}"])))
+    assert store.values == {"a": [1, 2]}
+
+
+# --- taking one ----------------------------------------------------------------------------------
+
+
+class Slow(KeyValueStore):
+    """Gives a piece only after something was applied since the last."""
+
+    def __init__(self):
+        super().__init__()
+        self.pieces = self.between = 0
+
+    def snapshot_pieces(self):
+        begun = json.dumps(dict(self.values)).encode()
+        return self._draw(begun)
+
+    def _draw(self, begun):
+        before = len(self.values)
+        for place in range(0, len(begun), 8):
+            self.pieces += 1
+            self.between += len(self.values) - before
+            before = len(self.values)
+            yield begun[place : place + 8]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["memory", "durable"])
+async def test_commands_are_applied_while_a_snapshot_is_taken(kind, tmp_path):
+    """It has the state of the moment when it began, and the log has what came after."""
+    storage = MemoryStorage() if kind == "memory" else DurableStorage(tmp_path)
+    machine = Slow()
+    async with alone(machine, storage, snapshot_threshold=100) as consensus:
+        for number in range(400):
+            await consensus.propose(put(str(number), number))
+        await until(lambda: storage.snapshot.index > 0)
+        assert machine.pieces > 100
+        assert machine.between > 0
+        snapshot = storage.snapshot  # once: the storage's thread may replace it with a later one
+        data = b"".join(snapshot.data)
+        # Every entry but the first, which begins the term, has put one value.
+        assert len(json.loads(data)) == snapshot.index - 1
+    storage = storage if kind == "memory" else DurableStorage(tmp_path)
+    again = KeyValueStore()
+    async with alone(again, storage) as consensus:
+        await consensus.read_index(timeout=40)
+        assert again.values == {str(number): number for number in range(400)}
+
+
+async def test_a_few_large_commands_are_worth_a_snapshot(monkeypatch):
+    """The log would take as much memory as the threshold has times the largest command."""
+    monkeypatch.setattr(compactor, "_LARGE", 10_000)
+    storage = MemoryStorage()
+    async with alone(KeyValueStore(), storage, snapshot_threshold=1_000_000) as consensus:
+        for size in (100, 100, 10_000):
+            assert storage.snapshot.index == 0
+            await consensus.propose(put("key", "x" * size))
+        await until(lambda: storage.snapshot.index == 4)
+
+
+class Endless(KeyValueStore):
+    """Has a state without an end."""
+
+    def snapshot_pieces(self):
+        while True:
+            yield b"x"
+
+
+@pytest.mark.parametrize("kind", ["memory", "durable"])
+async def test_a_node_ends_in_the_middle_of_a_snapshot(kind, tmp_path):
+    """It does not wait for the rest of a large state; what is stored is as if it had never begun."""
+    storage = MemoryStorage() if kind == "memory" else DurableStorage(tmp_path)
+    async with alone(Endless(), storage, snapshot_threshold=5) as consensus:
+        for number in range(20):
+            await consensus.propose(put("x", number))
+    assert storage.snapshot.index == 0
+    storage = storage if kind == "memory" else DurableStorage(tmp_path)
+    assert storage.load().entries[-1].index == 21
+    storage.close()
+
+
+class Counting(MemoryStorage):
+    """Knows how many bytes of snapshots it was given."""
+
+    def __init__(self):
+        super().__init__()
+        self.written = 0
+
+    def compact(self, snapshot, first):
+        super().compact(snapshot, first)
+        self.written += sum(map(len, self.snapshot.data))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keys", [10, 20_000])
+async def test_an_entry_costs_the_same_whatever_the_size_of_the_state(keys):
+    """Snapshots are as rare as they are large: no more of them is written than of the log."""
+    storage, machine = Counting(), KeyValueStore()
+    machine.values.update({str(number): "x" * 50 for number in range(keys)})
+    entries = 4_000
+    async with alone(machine, storage, snapshot_threshold=20) as consensus:
+        for _ in range(entries // 100):
+            async with anyio.create_task_group() as tasks:
+                for number in range(100):
+                    tasks.start_soon(consensus.propose, put(str(number % keys), "y"))
+        log = consensus._driver.core.log
+        # The first is taken before it is known how large the state is.
+        await until(lambda: storage.snapshot.index > 0)
+        assert storage.written <= sum(map(len, storage.snapshot.data)) + entries * 300
+        assert log.last_index - log.base < entries
+
+
+# --- storing one ---------------------------------------------------------------------------------
+
+
+def entry(index):
+    return Entry(1, index, b"%d" % index)
+
+
+def test_what_is_persisted_meanwhile_is_kept(tmp_path):
+    """The entries behind the snapshot, and a vote that is newer than its head."""
+    storage = DurableStorage(tmp_path)
+    storage.load()
+    storage.persist(HardState(1), None, [entry(1), entry(2)])
+
+    def data():
+        storage.persist(None, None, [entry(3)])
+        yield b"two"
+        storage.persist(HardState(7, "b"), None, [entry(4)])
+        yield b"!"
+
+    storage.compact(Snapshot(2, 1, data=data()), 3)
+    assert b"".join(storage.snapshot.data) == b"two!"
+    storage.close()
+    found = DurableStorage(tmp_path)
+    stored = found.load()
+    assert (stored.hard_state, b"".join(stored.snapshot.data)) == (HardState(7, "b"), b"two!")
+    assert [e.index for e in stored.entries][-2:] == [3, 4]
+    found.close()
+
+
+def test_a_snapshot_that_was_replaced_cannot_be_read(tmp_path):
+    """Who is sending it hears so, and the storage goes on."""
+    storage = DurableStorage(tmp_path)
+    storage.load()
+    storage.persist(HardState(1), None, [entry(1), entry(2), entry(3)])
+    storage.compact(Snapshot(1, 1, data=[b"one"]), 1)
+    old = storage.snapshot
+    begun = iter(old.data)
+    storage.compact(Snapshot(2, 1, data=[b"two"]), 1)
+    with pytest.raises(StorageError, match="not there any more"):
+        next(begun)
+    assert b"".join(storage.snapshot.data) == b"two"
+    storage.persist(None, None, [entry(4)])
+    storage.close()
+
+
+# --- installing one ------------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+async def test_a_large_state_reaches_a_new_node(tmp_path):
+    """From the disk of one to the disk of the other, in many pieces, while entries go on."""
+    config = replace(CONFIG, snapshot_threshold=50)
+    async with running("a", config=config, storage=DurableStorage(tmp_path / "a")) as cluster:
+        leader = await cluster.leader()
+        leader.store.values.update({f"big {number}": "x" * 5_000 for number in range(1_000)})
+        for number in range(120):
+            await leader.kv.put(str(number), number)
+        await until(lambda: leader.consensus._driver.core.log.base > 0)
+        joiner = await cluster.start("b", config=config, storage=DurableStorage(tmp_path / "b"))
+        await leader.consensus.add_node(NodeId("b"), joiner.address)
+        await leader.kv.put("last", 1)
+        await until(lambda: joiner.store.values.get("last") == 1)
+        assert joiner.store.values == leader.store.values

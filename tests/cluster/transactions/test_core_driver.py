@@ -1,0 +1,194 @@
+"""What coordinators and participants do alike: a step's promises, the clock, and messages that are on their way."""
+
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+
+from orbit_net._cluster.transactions.core.step import News, Outgoing, Step
+from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net.errors import ConfigurationError, StorageError
+from support.settle import turns, until
+
+pytestmark = pytest.mark.anyio
+
+
+class Log:
+    """A log in memory that can be told to fail."""
+
+    blocking = checkpoint_due = False
+
+    def __init__(self, order, *, broken=None):
+        self.order = order
+        self.broken = broken
+        self.closed = False
+
+    def load(self):
+        if self.broken == "load":
+            raise StorageError("nothing can be read")
+        return ["stored"]
+
+    def write(self, records):
+        if self.broken == "write":
+            raise StorageError("the disk is full")
+        self.order.extend(records)
+
+    def close(self):
+        self.closed = True
+
+
+class Core:
+    """Has something to do once, when the test says so."""
+
+    def __init__(self):
+        self.time = None
+
+    def due(self):
+        return self.time
+
+    def tick(self, now):
+        self.time = None
+        return Step(now=(Outgoing("tick"),))
+
+
+class Driven:
+    """A driver, and in ``order`` what it has done."""
+
+    def __init__(self, broken=None):
+        self.order = []
+        self.core = Core()
+        self.log = Log(self.order, broken=broken)
+        self.driver = CoreDriver(
+            "a thing",
+            self.core,
+            self.log,
+            send=lambda outgoing: self.order.append(outgoing.message),
+            publish=lambda news: self.order.append(news.state),
+            failed=self.order.append,
+        )
+
+
+@asynccontextmanager
+async def driven(broken=None):
+    """Give one that serves."""
+    thing = Driven(broken)
+    assert await thing.driver.open() == ["stored"]
+    try:
+        yield thing
+    finally:
+        await thing.driver.close()
+
+
+STEP = Step(
+    now=(Outgoing("now"),), records=("record",), after=(Outgoing("after"),), news=(News("id", "news", final=True),)
+)
+
+
+async def test_a_step_is_done_in_its_order():
+    """What may be sent now, the records, and then the rest with the news."""
+    async with driven() as thing:
+        thing.driver.do(STEP)
+        assert thing.order == ["now", "record", "after", "news"]
+
+
+async def test_after_the_log_has_failed_nothing_is_said():
+    """What rests on the record is not, nor any later step; who asks for what is durable is told why."""
+    async with driven("write") as thing:
+        thing.driver.do(STEP)
+        failure = thing.driver.failure
+        assert thing.order == ["now", failure]
+        thing.driver.do(STEP)
+        assert thing.order == ["now", failure]
+        assert (thing.driver.serving, thing.driver.state) == (False, "failed")
+        with pytest.raises(StorageError, match="the disk is full"):
+            await thing.driver.sync()
+
+
+async def test_a_log_that_fails_ends_what_is_being_said():
+    """A Prepare that is tried again would lock actors for a coordinator that cannot decide."""
+    async with driven("write") as it:
+        asked, answered = [], []
+
+        async def ask():
+            asked.append("asked")
+            await anyio.sleep_forever()
+
+        it.driver.ask(["key"], ask, answered.append)
+        await until(lambda: asked)
+        it.driver.do(Step(records=("record",)))
+        await until(lambda: not it.driver.in_flight("key"))
+        assert answered == []
+
+
+async def test_the_clock_is_kept():
+    """What is due is done at its time, and a nudge tells of what is due earlier."""
+    async with driven() as thing:
+        await turns(3)
+        thing.core.time = anyio.current_time()
+        thing.driver.nudge()
+        await until(lambda: thing.order == ["tick"])
+
+
+async def test_one_message_is_a_reply():
+    """The one that the caller delivers: at once, or when what it rests on is durable; the others go their way."""
+    async with driven() as thing:
+        replies = []
+        thing.driver.reply(Step(now=(Outgoing("no"),), lazy=("late",)), replies.append)
+        assert replies == ["no"]
+        step = Step(records=("vote",), after=(Outgoing("yes"), Outgoing("more")))
+        thing.driver.reply(step, lambda reply: thing.order.append(f"said: {reply}"))
+        assert thing.order == ["late", "vote", "said: yes", "more"]
+
+
+async def test_a_reply_that_will_never_be_durable():
+    """Nobody hears it."""
+    async with driven("write") as thing:
+        thing.driver.reply(Step(records=("vote",), after=(Outgoing("yes"),)), thing.order.append)
+        assert thing.order == [thing.driver.failure]
+
+
+async def test_a_message_is_in_flight_until_its_answer_is_there():
+    """Not while the answer is taken: what follows may be the same message."""
+    async with driven() as thing:
+        answer, taken = anyio.Event(), []
+
+        async def ask():
+            assert inherited_deadline.get() is None
+            await answer.wait()
+            return "answer"
+
+        def take(value):
+            taken.append((value, thing.driver.in_flight("key")))
+
+        inherited_deadline.set(5.0)
+        thing.driver.ask(("key", "other"), ask, take)
+        assert thing.driver.in_flight("key")
+        assert thing.driver.in_flight("other")
+        answer.set()
+        await until(lambda: taken)
+        assert taken == [("answer", False)]
+        inherited_deadline.set(None)
+
+
+async def test_once_it_is_closed_nothing_begins():
+    """Neither steps nor messages; the log is closed, and a second opening is refused."""
+    async with driven() as thing:
+        pass
+    assert thing.log.closed
+    assert thing.driver.state == "closed"
+    thing.driver.do(STEP)
+    thing.driver.ask(("key",), anyio.sleep_forever, thing.order.append)
+    assert not thing.driver.in_flight("key")
+    assert thing.order == []
+    with pytest.raises(ConfigurationError, match="a thing can be entered once"):
+        await thing.driver.open()
+
+
+async def test_a_log_that_cannot_be_read():
+    """Opening says so, and leaves nothing open."""
+    thing = Driven("load")
+    with pytest.raises(StorageError, match="nothing can be read"):
+        await thing.driver.open()
+    assert thing.log.closed
+    assert not thing.driver.serving

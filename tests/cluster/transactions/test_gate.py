@@ -1,0 +1,395 @@
+"""Who may say what of a transaction: the rules, one by one, and what they rest on."""
+
+import time
+from contextlib import suppress
+
+import anyio
+import pytest
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.transactions.gate import TransactionGate
+from orbit_net._cluster.transactions.report import Report
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import ClusterError, NodeNotFound, OrbitTimeout, RpcError, TransactionRefused, Unavailable
+from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, StringKey
+from orbit_net.proto.orbit.transactions import TransactionMessageRequest
+from orbit_net.status import Status
+from orbit_net.transactions import (
+    Abort,
+    Acknowledge,
+    Commit,
+    ParticipantRegistry,
+    Prepare,
+    QueryStatus,
+    Read,
+    StateKind,
+    StatusResponse,
+    TransactionId,
+    TransactionMessageConverter,
+    TransactionOperation,
+    TransactionState,
+    TransactionVote,
+    Vote,
+)
+from support.settle import until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.once]
+
+HERE, THERE, ELSEWHERE, GONE = (NodeId(name) for name in ("here", "there", "elsewhere", "gone"))
+A = AddressableReference("Account", StringKey("a"))
+NUMBER = AddressableReference("Account", Int64Key(3))
+COMMITTED = TransactionState(StateKind.COMMITTED)
+
+
+def listed(*nodes, **types):
+    """Return a directory of some nodes; those with a type host it."""
+    return StaticNodeResolver(
+        NodeInfo(node, node.key, 1, NodeCapabilities((types[node.key],) if node.key in types else ())) for node in nodes
+    )
+
+
+class Coordinator:
+    """That of this node, which knows one transaction."""
+
+    serving = True
+
+    def __init__(self, *known):
+        self.known = known
+        self.homes = {}
+
+    async def get_transaction_state(self, transaction_id):
+        return TransactionState(StateKind.PREPARING if transaction_id in self.known else StateKind.ABORTED)
+
+    def report(self, transaction_id):
+        names = {A: A, AddressableReference("Account", StringKey("3")): NUMBER}
+        return Report(COMMITTED, names, 0, self.homes) if transaction_id in self.known else None
+
+
+class Sender:
+    """Asks coordinators, which answer with ``state``, or raise it."""
+
+    def __init__(self, state=None):
+        self.state = state
+        self.asked = []
+
+    async def send_message(self, target, message, *, node=None, timeout=None):
+        self.asked.append((node, message))
+        if isinstance(self.state, Exception):
+            raise self.state
+        return self.state and StatusResponse(message.transaction_id, self.state)
+
+
+def prepare(identity):
+    """Return a Prepare of one operation."""
+    return Prepare(identity, (TransactionOperation("1", A, "x"),))
+
+
+async def verdict(gate, sender, message, *, participants=None, coordinator=None):
+    """Return the status with which a message is refused, and why; or None for one that is let in."""
+    request = TransactionMessageRequest(
+        sender_node_id=str(sender), message=TransactionMessageConverter.to_proto(message)
+    )
+    try:
+        who, what = await gate.read(request, participants or ParticipantRegistry(), coordinator)
+    except GRPCError as error:
+        return error.status, error.message
+    assert (who, what) == (sender, message)
+    return None
+
+
+def orders(identity):
+    """Return a message of each kind that a coordinator alone may say."""
+    return prepare(identity), Read(identity), Commit(identity), Abort(identity), StatusResponse(identity, COMMITTED)
+
+
+async def test_a_coordinator_speaks_for_its_own_transactions():
+    """Nobody prepares, reads or decides for another, in whatever cluster."""
+    identity = TransactionId.generate(THERE)
+    for gate in (TransactionGate(HERE), TransactionGate(HERE, listed(THERE, ELSEWHERE))):
+        for message in orders(identity):
+            assert await verdict(gate, THERE, message) is None
+            status, reason = await verdict(gate, ELSEWHERE, message)
+            assert (status, reason) == (
+                Status.PERMISSION_DENIED,
+                f"default:elsewhere does not coordinate {identity}",
+            )
+        assert await verdict(gate, ELSEWHERE, QueryStatus(identity)) is None
+        assert gate.refused == 5
+
+
+async def test_a_participant_speaks_from_where_it_lives():
+    """As the directory places it, by the kind of its key too; where that does not say it, any node is believed."""
+    identity = TransactionId.generate(HERE)
+    coordinator = Coordinator(identity)
+    resolver = listed(THERE, ELSEWHERE, there="Account", elsewhere="Account")
+    homes = {resolver.cached_owner(NUMBER), resolver.cached_owner(AddressableReference("Account", StringKey("3")))}
+    assert homes == {THERE, ELSEWHERE}, "the test wants actors that differ in the kind of their keys alone"
+    gate = TransactionGate(HERE, resolver)
+    for reference, name in ((A, A), (NUMBER, AddressableReference("Account", StringKey("3")))):
+        home = resolver.cached_owner(reference)
+        other = THERE if home == ELSEWHERE else ELSEWHERE
+        for message in (Vote(identity, name, TransactionVote.yes()), Acknowledge(identity, name)):
+            assert await verdict(gate, home, message, coordinator=coordinator) is None
+            _, reason = await verdict(gate, other, message, coordinator=coordinator)
+            assert reason == f"{name} lives on {home}, and not on {other}"
+    nowhere = TransactionGate(HERE, listed(THERE, ELSEWHERE))
+    for sender in (THERE, ELSEWHERE):
+        assert await verdict(nowhere, sender, Acknowledge(identity, A), coordinator=coordinator) is None
+    _, reason = await verdict(nowhere, GONE, Acknowledge(identity, A), coordinator=coordinator)
+    assert reason == "default:gone is no node of this cluster"
+
+
+async def test_who_has_voted_acknowledges():
+    """Although the directory has placed the actor elsewhere meanwhile: the node that votes is the one that commits."""
+    identity = TransactionId.generate(HERE)
+    coordinator = Coordinator(identity)
+    gate = TransactionGate(HERE, listed(THERE, ELSEWHERE, there="Account"))
+    coordinator.homes[A] = ELSEWHERE
+    assert await verdict(gate, ELSEWHERE, Acknowledge(identity, A), coordinator=coordinator) is None
+    _, reason = await verdict(gate, THERE, Acknowledge(identity, A), coordinator=coordinator)
+    assert reason == "Account/a lives on default:elsewhere, and not on default:there"
+
+
+async def test_who_is_not_listed_begins_nothing_and_ends_what_it_began():
+    """A coordinator that was taken off the list has decisions to tell, and its participants wait for them."""
+
+    class Knows(ParticipantRegistry):
+        def knowing(self, transaction_id):
+            yield from [object()] * (transaction_id == begun)
+
+    begun, new = TransactionId.generate(GONE), TransactionId.generate(GONE)
+    gate = TransactionGate(HERE, listed(THERE))
+    for message in orders(new):
+        _, reason = await verdict(gate, GONE, message, participants=Knows())
+        assert reason == "default:gone is no node of this cluster"
+    verdicts = [await verdict(gate, GONE, message, participants=Knows()) for message in orders(begun)]
+    assert [each is None for each in verdicts] == [False, False, True, True, True]
+
+
+async def test_a_directory_that_does_not_answer():
+    """Nobody is taken for a stranger because of that: a node that was known goes on, another one tries again."""
+
+    class Away:
+        error = None
+
+        async def resolve_node(self, node_id):
+            if self.error is not None:
+                raise self.error
+            return "somewhere:1"
+
+    directory, now = Away(), 0.0
+    gate = TransactionGate(HERE, directory, clock=lambda: now)
+    known = prepare(TransactionId.generate(ELSEWHERE))
+    assert await verdict(gate, ELSEWHERE, known) is None
+    directory.error, now = OrbitTimeout("etcd is away"), 100.0
+    assert await verdict(gate, ELSEWHERE, known) is None
+    message = prepare(TransactionId.generate(THERE))
+    status, reason = await verdict(gate, THERE, message)
+    assert (status, gate.refused) == (Status.UNAVAILABLE, 0)
+    assert reason == "it cannot be said now whether default:there is a node"
+    for directory.error in (NodeNotFound("nobody"), ClusterError("nobody")):
+        assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
+
+
+async def test_strangers_are_looked_up_a_few_at_a_time():
+    """A directory is no way to a flood of questions to others."""
+
+    class Slow:
+        asked = 0
+
+        async def resolve_node(self, node_id):
+            self.asked += 1
+            await anyio.sleep_forever()
+
+    directory = Slow()
+    gate = TransactionGate(HERE, directory)
+    async with anyio.create_task_group() as tasks:
+        for number in range(256):
+            node = NodeId(f"n{number}")
+            tasks.start_soon(verdict, gate, node, prepare(TransactionId.generate(node)))
+        await until(lambda: directory.asked == 256)
+        assert (await verdict(gate, THERE, prepare(TransactionId.generate(THERE))))[0] is Status.RESOURCE_EXHAUSTED
+        tasks.cancel_scope.cancel()
+    with suppress(TimeoutError), anyio.fail_after(0):
+        await verdict(gate, THERE, prepare(TransactionId.generate(THERE)))
+    assert directory.asked == 257
+
+
+async def test_a_node_is_looked_at_again_after_a_minute():
+    """It may belong to the cluster no more."""
+    now, resolver = 0.0, listed(THERE)
+    gate = TransactionGate(HERE, resolver, clock=lambda: now)
+    message = prepare(TransactionId.generate(THERE))
+    assert await verdict(gate, THERE, message) is None
+    resolver.remove(THERE)
+    now = 59.0
+    assert await verdict(gate, THERE, message) is None
+    now = 60.0
+    assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
+
+
+@pytest.mark.slow
+async def test_only_so_many_callers_are_known():
+    """Whatever names a directory takes for nodes."""
+
+    class Open:
+        async def resolve_node(self, node_id):
+            return "somewhere:1"
+
+    gate = TransactionGate(HERE, Open())
+    for number in range(4_200):
+        node = NodeId(f"n{number}")
+        assert await verdict(gate, node, prepare(TransactionId.generate(node))) is None
+    assert repr(gate._callers) == "<Callers of default:here, 4096 known>"
+
+
+# --- whose transaction it is ---------------------------------------------------------------------
+
+
+def ours(log=5):
+    """Return the id of a transaction of a coordinator that has a log."""
+    return TransactionId.generate(THERE, log_id=log, number=1)
+
+
+UNKNOWN = TransactionState(StateKind.UNKNOWN)
+ABORTED = TransactionState(StateKind.ABORTED)
+
+
+@pytest.mark.parametrize(
+    ("log", "answer", "status"),
+    [
+        (5, TransactionState(StateKind.PREPARING), None),
+        (5, ABORTED, None),  # it has that log, and the Prepare is late
+        (5, UNKNOWN, Status.PERMISSION_DENIED),
+        (5, None, None),
+        (5, TransactionRefused("nobody here knows whom to tell"), None),
+        (5, RpcError(Status.UNIMPLEMENTED, "no such service"), None),
+        (5, Unavailable(Status.UNAVAILABLE, "nobody listens"), Status.UNAVAILABLE),
+        (0, TransactionState(StateKind.PREPARING), None),
+        (0, ABORTED, Status.PERMISSION_DENIED),
+        (0, UNKNOWN, Status.PERMISSION_DENIED),
+        (0, None, None),
+        (0, Unavailable(Status.UNAVAILABLE, "nobody listens"), None),
+    ],
+)
+async def test_a_coordinator_is_asked_whether_a_transaction_is_its_own(log, answer, status):
+    """Once for each log; who takes no questions is believed, and who cannot be asked if it has no log."""
+    sender = Sender(answer)
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    for _ in range(3):
+        refusal = await verdict(gate, THERE, prepare(ours(log)))
+        assert (refusal and refusal[0]) is status
+    assert len(sender.asked) == (1 if status is None else 3)
+    assert sender.asked[0][0] == THERE
+    await verdict(gate, THERE, Commit(ours(log)))
+    assert len(sender.asked) == (1 if status is None else 3)
+
+
+@pytest.mark.parametrize(
+    ("log", "answer", "status", "queries"),
+    [
+        (0, None, None, 1),
+        (5, TransactionState(StateKind.PREPARING), None, 1),
+        (5, Unavailable(Status.UNAVAILABLE, "nobody listens"), Status.UNAVAILABLE, 1),
+        (5, UNKNOWN, Status.PERMISSION_DENIED, 100),  # which says nothing about the other transactions
+    ],
+)
+async def test_concurrent_prepares_share_one_verification(log, answer, status, queries):
+    class Delayed(Sender):
+        async def send_message(self, *arguments, **options):
+            await released.wait()
+            return await super().send_message(*arguments, **options)
+
+    async def send():
+        refusal = await verdict(gate, THERE, prepare(ours(log)))
+        outcomes.append(refusal and refusal[0])
+
+    sender, released, outcomes = Delayed(answer), anyio.Event(), []
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(100):
+            tasks.start_soon(send)
+        await anyio.wait_all_tasks_blocked()
+        released.set()
+    assert (outcomes, len(sender.asked)) == ([status] * 100, queries)
+
+
+async def test_cancelled_verification_is_taken_over_by_a_waiting_prepare():
+    class FirstHangs(Sender):
+        async def send_message(self, *arguments, **options):
+            await super().send_message(*arguments, **options)
+            if len(self.asked) == 1:
+                await anyio.sleep_forever()
+
+    sender = FirstHangs()
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    async with anyio.create_task_group() as waiting, anyio.create_task_group() as first:
+        for tasks in (first, waiting):
+            tasks.start_soon(verdict, gate, THERE, prepare(ours(0)))
+            await anyio.wait_all_tasks_blocked()
+        first.cancel_scope.cancel()
+    assert len(sender.asked) == 2
+
+
+async def test_a_coordinator_is_asked_a_few_questions_at_a_time():
+    """A stranger who names it gets no further than that, and others are asked all the same."""
+
+    class Slow(Sender):
+        async def send_message(self, target, message, *, node=None, timeout=None):
+            self.asked.append(node)
+            await anyio.sleep_forever()
+
+    sender = Slow()
+    gate = TransactionGate(HERE, listed(THERE, ELSEWHERE), sender=sender)
+    async with anyio.create_task_group() as tasks:
+        for number in range(1, 65):
+            tasks.start_soon(verdict, gate, THERE, prepare(ours(number)))
+        await until(lambda: len(sender.asked) == 64)
+        assert (await verdict(gate, THERE, prepare(ours(65))))[0] is Status.RESOURCE_EXHAUSTED
+        tasks.start_soon(verdict, gate, ELSEWHERE, prepare(TransactionId.generate(ELSEWHERE)))
+        await until(lambda: ELSEWHERE in sender.asked)
+        tasks.cancel_scope.cancel()
+    assert repr(gate._provenance) == "<Provenance for default:here, 0 questions>"
+
+
+async def test_a_log_is_known_on_every_connection():
+    """A coordinator that connects anew is not asked again, so it need not be reached for that."""
+    sender = Sender(TransactionState(StateKind.PREPARING))
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    assert await verdict(gate, THERE, prepare(ours(5))) is None
+    gate._callers._known.clear()
+    assert await verdict(gate, THERE, prepare(ours(5))) is None
+    assert len(sender.asked) == 1
+
+
+async def test_another_log_is_another_question():
+    """A coordinator that comes back without its log is asked again."""
+    sender = Sender(TransactionState(StateKind.PREPARING))
+    gate = TransactionGate(HERE, listed(THERE), sender=sender)
+    for log in (5, 5, 6, 6):
+        assert await verdict(gate, THERE, prepare(ours(log))) is None
+    assert [message.transaction_id.log_id for _, message in sender.asked] == [5, 6]
+
+
+async def test_the_coordinator_of_this_node_knows_its_own():
+    """Nobody is asked over the network; what somebody coordinates by hand is owned up to while it is sent."""
+    known, strange, by_hand = (TransactionId.generate(HERE) for _ in range(3))
+    sender = Sender()
+    sender.by_hand = {by_hand: 1}
+    for identity, status in ((known, None), (strange, Status.PERMISSION_DENIED), (by_hand, None)):
+        gate = TransactionGate(HERE, listed(THERE), sender=sender)
+        refusal = await verdict(gate, HERE, prepare(identity), coordinator=Coordinator(known))
+        assert (refusal and refusal[0]) is status
+    assert sender.asked == []
+
+
+async def test_a_clock_that_is_ahead():
+    """Where it alone orders transactions, one from the future would make old all that come after it."""
+    gate = TransactionGate(HERE, listed(THERE))
+    now = int(time.time() * 1_000)
+    soon, late = (TransactionId.generate(THERE, now_ms=now + minutes * 60_000) for minutes in (4, 6))
+    numbered = TransactionId.generate(THERE, now_ms=now + 10**12, log_id=5, number=1)
+    assert await verdict(gate, THERE, prepare(soon)) is None
+    assert await verdict(gate, THERE, prepare(numbered)) is None
+    _, reason = await verdict(gate, THERE, prepare(late))
+    assert reason == "default:there orders its transactions by a clock that is ahead"

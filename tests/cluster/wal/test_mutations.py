@@ -1,0 +1,106 @@
+"""Deliberate bugs, each of which the tests of the log must notice."""
+
+import os
+import shutil
+import struct
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from orbit_net._cluster.wal import directory, record_log, recovery, segment
+from orbit_net._cluster.wal.checkpoint import CheckpointWriter
+from orbit_net._cluster.wal.record_log import RecordLog
+from orbit_net._cluster.wal.segment import Segment
+from orbit_net.errors import OrbitError
+from support.mutation import load_tests, mutate
+
+pytestmark = pytest.mark.stress
+
+LOG = load_tests(Path(__file__).with_name("test_record_log.py"))
+
+
+def order(tmp_path, copies):
+    LOG.test_everything_is_synced_before_something_is_built_on_it(tmp_path)
+
+
+def flips(tmp_path, copies):
+    LOG.test_a_flipped_bit_is_refused(tmp_path / "marked", copies, True, LOG.BATCHES[2])
+    LOG.test_a_flipped_bit_is_refused(tmp_path / "sparse", copies, False, [bytes(600) + b"\x01" + bytes(1500)])
+
+
+def torn(tmp_path, copies):
+    LOG.test_a_torn_write_is_cut_at_every_byte(tmp_path / "short", copies, [b"x"], False)
+    LOG.test_a_torn_write_is_cut_at_every_byte(tmp_path / "zeros", copies, [b"x"], True)
+
+
+def sectors(tmp_path, copies):
+    LOG.test_a_write_whose_sectors_arrived_in_any_order_is_cut(tmp_path, copies)
+
+
+def missing(tmp_path, copies):
+    LOG.test_a_missing_file_is_refused(tmp_path, copies)
+
+
+def truncated(tmp_path, copies):
+    LOG.test_a_truncated_file_is_refused(tmp_path, copies)
+
+
+def old(tmp_path, copies):
+    LOG.test_an_old_copy_of_a_file_is_refused(tmp_path, copies)
+
+
+def old_manifest(tmp_path, copies):
+    LOG.test_the_manifest_of_before_a_checkpoint_is_refused(tmp_path)
+
+
+def compaction(tmp_path, copies):
+    LOG.test_a_full_segment_is_followed_by_another_and_removed_once_covered(tmp_path)
+
+
+MUTANTS = {
+    "a write is not synced": (order, Segment, "append", "self._file.sync()", "pass"),
+    "a segment is not named before it is written": (order, RecordLog, "_roll", "self._replace_manifest(", "dict("),
+    "a new name is not durable": (order, directory.LogDirectory, "replace", "self.sync()", "pass"),
+    "the parent of a directory is not synced": (order, directory, "_make", "files.sync_directory(path.parent)", "pass"),
+    "a checksum is not compared": (flips, recovery, "read_batch", "zlib.crc32(content, checksum) == expected and", ""),
+    "any last record may be torn": (flips, recovery, "read_batch", "= not data[end - 1] or", "= True or"),
+    "every damaged head may be torn": (flips, recovery, "read_batch", "unwritten and not", "not"),
+    "zeros that were written are taken for a gap": (flips, segment, "pack_batch", "if mask:", "if False:"),
+    "whole records may be missing at the end": (truncated, record_log, "recover", "number < mark.number", "False"),
+    "the mark is not raised": (truncated, RecordLog, "_acknowledge", "self.number", "0"),
+    "torn records are refused": (torn, record_log, "recover", "batch.torn and", "False and"),
+    "only the end may be unwritten": (sectors, recovery, "read_batch", "_has_gap(data, start, end)", "False"),
+    "a lost manifest begins a new log": (missing, RecordLog, "_create", "mark.generation or any", "None and any"),
+    "an old manifest is as good": (
+        old_manifest,
+        recovery,
+        "_check_files",
+        "mark.generation > manifest.generation",
+        "False",
+    ),
+    "a segment behind the last one is not seen": (old, recovery, "_check_files", "directory.size(name)", "False"),
+    "segments go that are needed": (compaction, RecordLog, "_adopt", "segments[1].first <= first", "True"),
+    "a checkpoint is named before it is durable": (order, CheckpointWriter, "finish", "self._file.sync()", "pass"),
+}
+
+
+@pytest.fixture
+def copies(tmp_path):
+    """As in test_record_log."""
+    numbers = count()
+    return lambda whole: shutil.copytree(whole, tmp_path / f"copy-{next(numbers)}")
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_each_bug_is_noticed(monkeypatch, tmp_path, copies, name):
+    """With the bug the named check fails; it passes without."""
+    monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", lambda descriptor: None)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
+    check, *bug = MUTANTS[name]
+    (tmp_path / "sound").mkdir()
+    check(tmp_path / "sound", copies)
+    mutate(monkeypatch, *bug)
+    (tmp_path / "broken").mkdir()
+    with pytest.raises((AssertionError, OrbitError, struct.error, pytest.fail.Exception)):
+        check(tmp_path / "broken", copies)

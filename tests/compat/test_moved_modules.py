@@ -1,0 +1,107 @@
+"""Import paths and pickles of earlier releases, and the module that public classes show.
+
+``deep-imports.txt`` lists each public name by the module that defined or re-exported it in a release, with the public
+module that has it. ``data/pickles-3c412de.txt`` has an expression and its pickle, in base64, on each line.
+"""
+
+import base64
+import pickle
+import subprocess
+import sys
+import typing
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from website.reference import public
+
+import orbit_net.client
+import orbit_net.messaging
+from support.api_check import read_lines
+
+HERE = Path(__file__).parent
+pytestmark = pytest.mark.once
+
+
+def test_every_deep_import_of_a_public_name_works_and_warns():
+    rows = [line.split("\t") for line in read_lines(HERE / "deep-imports.txt")]
+    assert ["orbit_net.client.channel", "Channel", "orbit_net.client"] in rows
+    for old, name, current in rows:
+        module = import_module(old)
+        if hasattr(module, "__file__"):  # it has not moved
+            found = getattr(module, name)
+        else:
+            with pytest.warns(DeprecationWarning, match=f"{old}.{name}"):
+                found = getattr(module, name)
+        assert found is getattr(import_module(current), name), (old, name)
+
+
+def test_the_warning_names_the_replacement_and_points_at_the_import():
+    with pytest.warns(DeprecationWarning, match=r"use orbit_net\.client\.Channel$") as caught:
+        from orbit_net.client.channel import Channel
+    assert Channel is orbit_net.client.Channel
+    assert {warning.filename for warning in caught} == {__file__}
+
+
+def test_documented_names_of_private_modules_stay():
+    with pytest.warns(DeprecationWarning, match="orbit_net.wire.keepalive"):
+        from orbit_net.wire.keepalive import Keepalive, KeepaliveAction
+    assert (Keepalive.__name__, KeepaliveAction.__name__) == ("Keepalive", "KeepaliveAction")
+
+
+def test_an_old_module_does_not_replace_the_function_of_the_same_name():
+    import_module("orbit_net.messaging.current_invocation")
+    assert callable(orbit_net.messaging.current_invocation)
+
+
+def test_unknown_modules_and_names_are_import_errors():
+    with pytest.raises(ModuleNotFoundError, match=r"orbit_net\.client\.chanel"):
+        import_module("orbit_net.client.chanel")
+    with pytest.raises(ImportError, match="Chanel"):
+        from orbit_net.client.channel import Chanel  # noqa: F401
+
+
+@pytest.mark.slow
+def test_a_deep_import_works_as_the_first_import_and_others_do_not_load_the_table():
+    program = """
+import sys, orbit_net.client, orbit_net.server
+orbit_net.client.Channel, orbit_net.server.Server
+assert "orbit_net._base.moved" not in sys.modules
+from orbit_net.raft.core.raft import RaftCore
+from orbit_net.client.channel import *
+print(RaftCore, Channel)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout == "<class 'orbit_net.raft.RaftCore'> <class 'orbit_net.client.Channel'>\n"
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_pickles_of_an_earlier_release_load():
+    namespace = {name.rpartition(".")[2]: import_module(name) for name in public() if name.count(".") == 1}
+    rows = [line.split("\t") for line in read_lines(HERE / "data" / "pickles-3c412de.txt")]
+    assert rows
+    for expression, data in rows:
+        loaded, expected = pickle.loads(base64.b64decode(data)), eval(expression, namespace)
+        assert (type(loaded), repr(loaded)) == (type(expected), repr(expected))
+        assert b"orbit_net._" not in pickle.dumps(loaded), expression
+
+
+def test_public_classes_show_a_public_module():
+    modules = public()
+    wrong = []
+    for module, names in modules.items():
+        for name in names:
+            value = getattr(import_module(module), name)
+            if not isinstance(value, type) or not value.__module__.startswith("orbit_net"):
+                continue
+            shown = value.__module__
+            if shown not in modules or getattr(import_module(shown), value.__name__) is not value:
+                wrong.append(f"{module}.{name} shows {shown}")
+    assert wrong == []
+
+
+def test_annotations_of_public_classes_can_be_evaluated():
+    from orbit_net.model import AddressableReference, Key
+
+    assert typing.get_type_hints(AddressableReference)["key"] == Key
+    assert typing.get_type_hints(orbit_net.client.BackoffPolicy)["jitter"] is float

@@ -1,6 +1,0 @@
-"""The tests of the scripts import them as packages."""
-
-import sys
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))

@@ -1,6 +1,0 @@
-"""Makes the packages under ``scripts`` importable."""
-
-import sys
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))

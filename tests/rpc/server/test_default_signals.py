@@ -1,0 +1,108 @@
+"""The signals that ``Server.serve`` watches when the caller names none."""
+
+import asyncio
+import signal
+
+import anyio
+import pytest
+
+from orbit_net.server import Server, stop_on_signals
+
+SIGNALS = (signal.SIGINT, signal.SIGTERM)
+INHERITED = "orbit_net._rpc.server.signals._STARTED_IGNORING_SIGINT"
+
+
+@pytest.fixture(autouse=True)
+def default_handlers(monkeypatch):
+    """Start from the handlers of a program in a terminal, however pytest was started."""
+    monkeypatch.setattr(INHERITED, False)
+    before = signal.signal(signal.SIGINT, signal.default_int_handler), signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    yield
+    for number, handler in zip(SIGNALS, before, strict=True):
+        signal.signal(number, handler)
+
+
+async def watched():
+    """Serve in the current task; return the signals whose handlers were replaced."""
+    before, found = {number: signal.getsignal(number) for number in SIGNALS}, set()
+
+    class Status:
+        def started(self, _):
+            found.update(number for number in SIGNALS if signal.getsignal(number) != before[number])
+            server.close()
+
+    async with Server([]) as server:
+        await server.serve("127.0.0.1:0", task_status=Status())
+    assert {number: signal.getsignal(number) for number in SIGNALS} == before
+    return found
+
+
+def test_main_task_watches_both(anyio_backend):
+    assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
+
+
+def test_background_job_of_a_script_watches_both(anyio_backend, monkeypatch):
+    monkeypatch.setattr(INHERITED, True)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
+
+
+@pytest.mark.parametrize("handler", [signal.SIG_IGN, signal.SIG_DFL, print])
+def test_sigint_that_is_ignored_or_handled_leaves_sigterm_watched(anyio_backend, handler):
+    signal.signal(signal.SIGINT, handler)
+    assert anyio.run(watched, backend=anyio_backend) == {signal.SIGTERM}
+
+
+@pytest.mark.parametrize(("number", "expected"), [(signal.SIGINT, {signal.SIGTERM}), (signal.SIGTERM, set())])
+def test_signal_receiver_of_the_program_is_kept(anyio_backend, number, expected):
+    async def main():
+        with anyio.open_signal_receiver(number):
+            return await watched()
+
+    assert anyio.run(main, backend=anyio_backend) == expected
+
+
+@pytest.mark.parametrize("handler", [signal.default_int_handler, signal.SIG_IGN])
+def test_child_task_watches_none(anyio_backend, handler):
+    signal.signal(signal.SIGINT, handler)
+    found = []
+
+    async def child():
+        found.append(await watched())
+
+    async def main():
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(child)
+
+    anyio.run(main, backend=anyio_backend)
+    assert found == [set()]
+
+
+def test_native_asyncio_task_watches_none():
+    async def main():
+        return await asyncio.create_task(watched())
+
+    assert asyncio.run(main()) == set()
+
+
+def test_loop_in_another_thread_watches_none(anyio_backend):
+    with anyio.from_thread.start_blocking_portal(anyio_backend) as portal:
+        assert portal.call(watched) == set()
+
+
+def test_stop_on_signals_needs_no_signal_support_from_the_loop():
+    """Asyncio's event loops on Windows have none."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        def add_signal_handler(self, *_):
+            raise NotImplementedError
+
+    async def main():
+        async with Server([]) as server, anyio.create_task_group() as tasks:
+            tasks.start_soon(stop_on_signals, server)
+            await anyio.wait_all_tasks_blocked()
+            signal.raise_signal(signal.SIGTERM)
+            await server.wait_closed()
+        return signal.getsignal(signal.SIGTERM)
+
+    assert anyio.run(main, backend_options={"loop_factory": Loop}) == signal.SIG_DFL

@@ -1,0 +1,326 @@
+"""Several processes at one address: real ones, on both loops, killed, renewed and told to end."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from pathlib import Path
+
+import anyio
+import pytest
+from anyio.abc import SocketAttribute
+
+from orbit_net._rpc.server.restarts import Restarts
+from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
+from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.net import SharedAddress
+from orbit_net.server import Server, serve_workers
+from orbit_net.status import Status
+from support import worker_program
+from support.echo import EchoStub, RawCodec
+from support.patience import HANG
+
+FAR = 3_600
+
+
+@contextmanager
+def program(backend, *, broken="nowhere", address="127.0.0.1:0"):
+    """Start the program; give its process and its target."""
+    tests = Path(worker_program.__file__).parents[1]
+    path = os.pathsep.join([str(tests), os.environ.get("PYTHONPATH", "")])
+    process = subprocess.Popen(
+        [sys.executable, worker_program.__file__, backend, address],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        env={**os.environ, "PYTHONPATH": path, "BROKEN": str(broken)},
+    )
+    try:
+        yield process, process.stdout.readline().strip()
+    finally:
+        process.kill()  # the workers see that, and end
+        process.communicate()
+
+
+async def ask(target, wait="0"):
+    """Make one call over a connection of its own; return the process that has answered."""
+    async with Channel(target, codec=RawCodec()) as channel:
+        return int(await EchoStub(channel).unary(wait.encode(), timeout=HANG))
+
+
+async def all_of(target, *, without=frozenset()):
+    """Make calls until all processes have answered, but for those that are gone; return them."""
+    found = set()
+    with anyio.fail_after(HANG):
+        while len(found) < worker_program.WORKERS:
+            found |= {await ask(target)} - without
+    return found
+
+
+async def until_nobody_listens(target):
+    """Make calls until a connection is refused: each process hears of a signal when it has its turn."""
+    errors = []
+    with anyio.fail_after(HANG):
+        while not errors or "Connection refused" not in str(errors[-1]):
+            try:
+                await ask(target)
+            except RpcError as error:
+                errors.append(error)
+    assert {error.status for error in errors} == {Status.UNAVAILABLE}, errors
+
+
+@asynccontextmanager
+async def unary_calls(target, count):
+    """Inside, the handlers of so many unary calls have begun and wait; behind it they have answered."""
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listening, AsyncExitStack() as stack:
+        [listener] = listening.listeners
+        async with anyio.create_task_group() as tasks:
+            for _ in range(count):
+                tasks.start_soon(ask, target, f"port {listener.extra(SocketAttribute.local_port)}")
+            gates = [await stack.enter_async_context(await listener.accept()) for _ in range(count)]
+            yield
+            for gate in gates:
+                await gate.send(b".")
+
+
+def ended(process):
+    """Wait for the program; return its exit status, its output and its log."""
+    output, errors = process.communicate(timeout=HANG)
+    return process.returncode, output.strip(), errors
+
+
+@pytest.mark.slow
+def test_worker_keeps_serving_after_terminating_a_child(anyio_backend):
+    with program(anyio_backend) as (_, target):
+
+        async def main():
+            assert await ask(target, "fork") in await all_of(target)
+
+        anyio.run(main, backend=anyio_backend)
+
+
+@pytest.mark.slow
+def test_one_that_is_killed_is_replaced(anyio_backend):
+    """All serve at the same port; when one is gone the others go on, no call fails, and another one takes its place."""
+    with program(anyio_backend) as (process, target):
+
+        async def main():
+            before = await all_of(target)
+            victim = min(before)
+            os.kill(victim, signal.SIGKILL)
+            after = await all_of(target, without={victim})
+            assert len(after & before) == 1
+            process.send_signal(signal.SIGTERM)
+
+        anyio.run(main, backend=anyio_backend)
+        status, output, log = ended(process)
+        assert (status, output) == (0, "end")
+        assert "was ended by SIGKILL; another one begins" in log
+
+
+@pytest.mark.slow
+def test_calls_under_way_are_finished(anyio_backend):
+    """SIGTERM drains all processes: a call that has begun gets its answer, and nobody new is served."""
+    with program(anyio_backend) as (process, target):
+
+        async def main():
+            async with AsyncExitStack() as stack:
+                calls = []
+                for _ in range(7):
+                    channel = await stack.enter_async_context(Channel(target, codec=RawCodec()))
+                    call = await stack.enter_async_context(EchoStub(channel).chat(timeout=HANG))
+                    await call.send_message(b"begun")
+                    assert await call.recv_message() == b"begun"
+                    calls.append(call)
+                async with unary_calls(target, 7):
+                    process.send_signal(signal.SIGTERM)
+                    await until_nobody_listens(target)
+                for call in calls:
+                    await call.send_message(b"last", end=True)
+                    assert [answer async for answer in call] == [b"last"]
+            with pytest.raises(RpcError) as caught:
+                await ask(target)
+            assert caught.value.status is Status.UNAVAILABLE
+
+        anyio.run(main, backend=anyio_backend)
+        assert ended(process)[:2] == (0, "end")
+
+
+@pytest.mark.stress
+def test_a_second_signal_ends_at_once(anyio_backend):
+    """Nobody has to wait for the calls; they are told."""
+    with program(anyio_backend) as (process, target):
+
+        async def main():
+            async with Channel(target, codec=RawCodec()) as channel, anyio.create_task_group() as tasks:
+                stub, errors = EchoStub(channel), []
+                await stub.unary(b"0", timeout=HANG)
+
+                async def call():
+                    with pytest.raises(RpcError) as caught:
+                        await stub.unary(str(FAR).encode(), timeout=HANG)
+                    errors.append(caught.value.status)
+
+                tasks.start_soon(call)
+                await stub.unary(b"0", timeout=HANG)  # behind the other one
+                process.send_signal(signal.SIGINT)
+                assert await anyio.to_thread.run_sync(_until_drains, process)
+                process.send_signal(signal.SIGINT)
+            assert errors == [Status.UNAVAILABLE]
+
+        anyio.run(main, backend=anyio_backend)
+        assert ended(process)[:2] == (0, "end")
+
+
+def _until_drains(process):
+    return next((True for line in process.stderr if "drain for at most 30 s" in line), False)
+
+
+@pytest.mark.slow
+def test_renewal_loses_no_call(anyio_backend):
+    """After SIGHUP each process is another one, and clients that go on calling all the while notice nothing."""
+    with program(anyio_backend) as (process, target):
+
+        async def main():
+            before, calls = await all_of(target), 0
+
+            async def go_on():
+                nonlocal calls
+                async with Channel(target, codec=RawCodec()) as channel:
+                    while True:
+                        await EchoStub(channel).unary(b"0.001", timeout=HANG)
+                        calls += 1
+
+            async with anyio.create_task_group() as tasks:
+                for _ in range(4):
+                    tasks.start_soon(go_on)
+                process.send_signal(signal.SIGHUP)
+                await all_of(target, without=before)
+                seen = calls
+                with anyio.fail_after(HANG):
+                    while calls < seen + 20:
+                        await anyio.sleep(0.01)
+                tasks.cancel_scope.cancel()
+            process.send_signal(signal.SIGTERM)
+
+        anyio.run(main, backend=anyio_backend)
+        assert ended(process)[:2] == (0, "end")
+
+
+@pytest.mark.stress
+def test_a_successor_that_cannot_serve(anyio_backend, tmp_path):
+    """A renewal that would end badly ends at its first process: the others go on. So do they at a Unix socket."""
+    broken, address = tmp_path / "broken", f"unix:{tmp_path}/s"
+    with program(anyio_backend, broken=broken, address=address) as (process, target):
+
+        async def main():
+            assert target == address
+            before = await ask(target)
+            broken.touch()
+            process.send_signal(signal.SIGHUP)
+            assert await anyio.to_thread.run_sync(_until_refused, process)
+            assert os.getpgid(before)
+            assert await ask(target)
+
+        anyio.run(main, backend=anyio_backend)
+        process.send_signal(signal.SIGTERM)
+        assert ended(process)[:2] == (0, "end")
+        assert not (tmp_path / "s").exists()
+
+
+def _until_refused(process):
+    said = "ended with 1 (RuntimeError: no database); the workers stay as they are"
+    return next((True for line in process.stderr if said in line), False)
+
+
+@pytest.mark.stress
+def test_it_gives_up(tmp_path):
+    """Processes that end as soon as they begin, again and again, end the program, which says why."""
+    with program("asyncio", broken=tmp_path) as (process, target):
+        assert target == ""
+        status, _, log = ended(process)
+        assert status == 1
+        assert "ended with 1 (RuntimeError: no database), soon after its begin, as 2 before it" in log
+
+
+@pytest.mark.stress
+def test_workers_do_not_outlive_their_supervisor():
+    """When it is killed they finish their calls and end."""
+    with program("asyncio") as (process, target):
+
+        async def main():
+            workers = await all_of(target)
+            process.kill()
+            with anyio.fail_after(HANG):
+                while any(Path(f"/proc/{worker}/cmdline").exists() for worker in workers):
+                    await anyio.sleep(0.05)
+
+        anyio.run(main)
+
+
+@pytest.mark.anyio
+@pytest.mark.stress
+async def test_whoever_is_cancelled_leaves_no_process():
+    """They are ended at once, whatever they are doing."""
+    async with anyio.create_task_group() as tasks:
+        serve = partial(serve_workers, worker_program.make_server, "127.0.0.1:0", workers=1)
+        [target] = await tasks.start(serve)
+        worker = await ask(target)
+        tasks.cancel_scope.cancel()
+    with pytest.raises(ProcessLookupError):
+        os.kill(worker, 0)
+
+
+@pytest.mark.anyio
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: other systems give no timeout to an accept")
+@pytest.mark.parametrize("path", ["", "s"])
+async def test_an_accept_does_not_wait(tmp_path, path):
+    """Though a process that was given the socket has made it blocking, for all of them."""
+    address = UnixAddress(f"{tmp_path}/{path}") if path else TcpAddress("127.0.0.1", 0)
+    shared = await SharedAddress.open(address, processes=2, backlog=1)
+    for sockets in shared.processes:
+        [raw] = sockets.own
+        os.set_blocking(raw.fileno(), True)
+        with pytest.raises(BlockingIOError):
+            raw.accept()
+    await shared.aclose()
+
+
+def test_when_it_is_tried_again():
+    """At once after a life of some length, ever later after short ones, and not for ever."""
+    restarts = Restarts()
+    assert [restarts.next(1.0) for _ in range(3)] == [0.0, 0.5, 1.0]
+    assert restarts.next(60.0) == 0.0
+    assert [restarts.next(0.1) for _ in range(5)] == [0.5, 1.0, 2.0, 4.0, None]
+
+
+@pytest.mark.anyio
+async def test_misuse():
+    """Is told before a process is started."""
+    with pytest.raises(ConfigurationError, match="other processes can import"):
+        await serve_workers(lambda: Server([]), "127.0.0.1:0")
+    with pytest.raises(ConfigurationError, match="workers is 0"):
+        await serve_workers(worker_program.make_server, "127.0.0.1:0", workers=0)
+    async with Server([]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        with pytest.raises(ConfigurationError, match="in use"):
+            await serve_workers(worker_program.make_server, target, workers=1)
+
+
+def test_in_another_thread(anyio_backend):
+    """Signals do not reach it there."""
+    caught = []
+
+    def run():
+        with pytest.raises(ConfigurationError, match="main thread only") as error:
+            anyio.run(serve_workers, worker_program.make_server, "127.0.0.1:0", backend=anyio_backend)
+        caught.append(error)
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    thread.join(HANG)
+    assert caught

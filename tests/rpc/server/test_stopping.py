@@ -1,0 +1,246 @@
+"""SIGINT and SIGTERM to programs that await ``serve()``: real processes on both loops, however the loop was started."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import anyio
+import pytest
+
+from orbit_net._rpc.server.signals import SignalWatch
+from orbit_net.client import Channel
+from orbit_net.errors import RpcError
+from orbit_net.status import Status
+from support.echo import EchoStub, RawCodec
+
+PROGRAM = """
+import os, signal, sys
+# Whoever runs the tests in the background may have it ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+import anyio, asyncio, trio
+from support.echo import Echo, RawCodec
+from orbit_net.server import Server, stop_on_signals
+
+BACKEND = {backend!r}
+
+class Slow(Echo):
+    async def unary(self, request):
+        print("called", flush=True)
+        await anyio.sleep(float(request))
+        return request
+
+async def announce(server, *, task_status=anyio.TASK_STATUS_IGNORED):
+    while not server.addresses:
+        await anyio.sleep(0.001)
+    await anyio.sleep(0.05)
+    print(server.addresses[0], flush=True)
+
+async def main():
+    before = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
+    async with Server([Slow()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
+        tasks.start_soon(announce, server)
+        {body}
+    print("restored" if before == [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] else "not")
+
+{start}
+print("end")
+"""
+SERVE = "await server.serve('127.0.0.1:0')"
+RUN = "anyio.run(main, backend=BACKEND)"
+NATIVE = "asyncio.run(main()) if BACKEND == 'asyncio' else trio.run(main)"
+
+
+@pytest.fixture
+def program(anyio_backend):
+    """Give a function that starts a program and returns it with its server's target."""
+    started = []
+
+    def start(body=SERVE, start=RUN):
+        text = PROGRAM.format(backend=anyio_backend, body=body, start=start)
+        process = subprocess.Popen(
+            [sys.executable, "-c", text],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env={"PYTHONPATH": str(Path(sys.modules["support"].__file__).parents[1])},
+        )
+        started.append(process)
+        target = process.stdout.readline().strip()
+        assert target, process.stderr.read()
+        return process, target
+
+    yield start
+    for process in started:
+        process.kill()
+        process.communicate()
+
+
+def ended(process):
+    """Wait for a process; return its exit status, its output and its errors."""
+    output, errors = process.communicate(timeout=15)
+    return process.returncode, output.split(), errors
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
+def test_a_plain_serve_ends_in_order(program, number, start):
+    """The block is left, nothing is printed, the exit status is 0, and the handlers are what they were."""
+    process, _ = program(start=start)
+    process.send_signal(number)
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
+@pytest.mark.parametrize("handler", ["signal.SIG_IGN", "signal.SIG_DFL", "lambda *_: None"])
+def test_sigterm_drains_whatever_the_handler_of_sigint(program, anyio_backend, handler, start):
+    """A shell script starts its background jobs with SIGINT ignored; an open call still gets its response."""
+    process, target = program(start=f"signal.signal(signal.SIGINT, {handler})\n{start}")
+    assert anyio.run(call_across, signal.SIGTERM, process, target, backend=anyio_backend) == [b"0.2"]
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+async def call_across(number, process, target):
+    """Send a signal while a call is open; return the call's outcome in a list."""
+    answers = []
+
+    async def ask():
+        answers.append(await call(target, 0.2))
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(ask)
+        assert await anyio.to_thread.run_sync(process.stdout.readline) == "called\n"
+        process.send_signal(number)
+    return answers
+
+
+async def call(target, seconds):
+    """Make a call that takes so long; return its answer, or the error."""
+    async with Channel(target, codec=RawCodec()) as channel:
+        try:
+            return await EchoStub(channel).unary(str(seconds).encode(), timeout=15)
+        except RpcError as error:
+            return error
+
+
+@pytest.mark.slow
+def test_calls_under_way_are_finished(program, anyio_backend):
+    """The signal drains; a call that has begun gets its answer."""
+    process, target = program()
+    assert anyio.run(call_across, signal.SIGINT, process, target, backend=anyio_backend) == [b"0.2"]
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+@pytest.mark.slow
+def test_a_second_signal_ends_at_once(program, anyio_backend):
+    """Nobody has to wait for the calls; they are told."""
+    process, target = program()
+
+    async def main():
+        answers = []
+
+        async def ask():
+            answers.append(await call(target, 3_600))
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(ask)
+            assert await anyio.to_thread.run_sync(process.stdout.readline) == "called\n"
+            process.send_signal(signal.SIGTERM)
+            while not answers:
+                process.send_signal(signal.SIGTERM)
+                await anyio.sleep(0.05)
+                if process.poll() is not None:
+                    break
+        assert answers[0].status is Status.UNAVAILABLE
+
+    anyio.run(main, backend=anyio_backend)
+    assert process.wait(15) in (0, -signal.SIGTERM)  # a third one is the program's own
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "body", ["tasks.start_soon(server.serve, '127.0.0.1:0')", "await server.serve('127.0.0.1:0', signals=())"]
+)
+def test_elsewhere_keyboard_interrupt_reaches_the_program(program, body):
+    """A child task may not be all that the program does, and ``()`` is for no signals."""
+    process, _ = program(body)
+    process.send_signal(signal.SIGINT)
+    status, output, errors = ended(process)
+    assert status != 0  # the program's task group may have wrapped it
+    assert output == []
+    assert "KeyboardInterrupt" in errors
+
+
+@pytest.mark.slow
+def test_a_child_task_obeys_when_it_is_asked_to(program):
+    """Signals that are named are watched in any task."""
+    process, _ = program(
+        "from functools import partial\n"
+        "        tasks.start_soon(partial(server.serve, '127.0.0.1:0', signals=[signal.SIGINT], grace=1))"
+    )
+    process.send_signal(signal.SIGINT)
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+def alarm():
+    """Return the descriptor to which the system writes when a signal comes, or -1."""
+    found = signal.set_wakeup_fd(-1)
+    return found if signal.set_wakeup_fd(found, warn_on_full_buffer=False) == -1 else None
+
+
+@pytest.mark.anyio
+async def test_a_signal_that_comes_just_before_the_loop_waits():
+    """The system wakes the loop then, as long as anybody watches: a handler alone would have to wait for it."""
+    before = alarm()
+    with SignalWatch([signal.SIGUSR1]) as first:
+        with SignalWatch([signal.SIGUSR1]) as second:
+            first.leave()
+            assert alarm() != -1
+            for _ in range(2):
+                signal.raise_signal(signal.SIGUSR1)
+                assert await second.wait() is signal.SIGUSR1
+    assert alarm() == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", ["server", "second"])
+def test_two_servers_of_one_program(program, first):
+    """Each is told, whichever has begun to watch before: several tasks may watch one signal."""
+    process, _ = program(
+        "from functools import partial\n"
+        "        async with Server([Slow()]) as second:\n"
+        "            tasks.start_soon(partial(second.serve, '127.0.0.1:0', signals=[signal.SIGINT]))\n"
+        f"            while {first == 'second'} and signal.getsignal(signal.SIGINT) is before[0]:\n"
+        "                await anyio.sleep(0.001)\n"
+        "            await server.serve('127.0.0.1:0')\n"
+        "            await second.wait_closed()"
+    )
+    process.send_signal(signal.SIGINT)
+    assert ended(process) == (0, ["restored", "end"], "")
+
+
+@pytest.mark.slow
+def test_a_handler_of_the_program_stays(program):
+    """A program that has a handler of its own keeps it, and serve goes on until it is closed."""
+    process, _ = program(
+        "signal.signal(signal.SIGINT, lambda *_: os.write(1, b'mine\\n'))\n        await server.serve('127.0.0.1:0')"
+    )
+    process.send_signal(signal.SIGINT)
+    line = process.stdout.readline()
+    assert line == "mine\n", process.stderr.read()
+    assert process.poll() is None
+
+
+@pytest.mark.slow
+def test_stop_on_signals_is_enough(program):
+    """Beside it, serve leaves the signals alone."""
+    process, _ = program(
+        "tasks.start_soon(stop_on_signals, server)\n"
+        "        await server.serve('127.0.0.1:0')\n"
+        "        tasks.cancel_scope.cancel()"
+    )
+    process.send_signal(signal.SIGINT)
+    status, output, errors = ended(process)
+    assert (status, output[-1], errors) == (0, "end", "")

@@ -1,0 +1,58 @@
+"""The threads behind blocking calls: jobs of the loop, its log records, and asyncio's state between greenlets."""
+
+import asyncio
+import logging
+import threading
+from queue import SimpleQueue
+
+import pytest
+
+from orbit_net._rpc.sync.loop_thread import loop_thread
+from orbit_net._rpc.sync.threads import _MAX_WORKERS, _Executor, _LoopState
+from support.patience import HANG
+
+
+def test_executor_queues_jobs_beyond_its_threads():
+    started = []
+    executor = _Executor(lambda work, _: started.append(work))
+    futures = [executor.submit(abs, -number) for number in range(100)]
+    assert len(started) == _MAX_WORKERS
+    for work in started:
+        work()
+    assert [future.result(0) for future in futures] == list(range(100))
+
+
+def test_executor_runs_the_job_itself_when_no_thread_can_start():
+    def start(*_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    with pytest.raises(ZeroDivisionError):
+        _Executor(start).submit(divmod, 1, 0).result(0)
+
+
+def test_loop_does_not_wait_for_a_handler_that_the_caller_holds():
+    records, handler, logger = SimpleQueue(), logging.Handler(), logging.getLogger("orbit_net.client")
+    handler.emit = records.put
+
+    async def log():
+        logger.warning("deferred")
+
+    logger.addHandler(handler)
+    try:
+        with handler.lock:
+            loop_thread().run(log)
+        record = records.get(timeout=HANG)
+    finally:
+        logger.removeHandler(handler)
+    assert record.getMessage() == "deferred"
+    assert record.thread != threading.get_ident()
+
+
+def test_another_loop_can_run_while_the_state_of_a_task_is_set_aside():
+    async def main():
+        task, state = asyncio.current_task(), _LoopState()
+        result = asyncio.run(asyncio.sleep(0, "inner"))
+        state.restore()
+        return result, asyncio.current_task() is task
+
+    assert asyncio.run(main()) == ("inner", True)

@@ -1,0 +1,365 @@
+"""Tasks that wait on a stream, for something to arrive or for room to send, all go on when there is cause to."""
+
+import anyio
+import pytest
+from h2.errors import ErrorCodes
+
+from orbit_net._rpc.http2 import HeaderTemplate, WireSettings
+from orbit_net.net import Connection, Failure
+from orbit_net.status import Status
+from support.memory import memory_pair
+from support.rawpeer import RawPeer, message, request_headers
+from support.settle import turns, until
+
+pytestmark = pytest.mark.anyio
+
+REQUEST = HeaderTemplate([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a.B/C"), (b"te", b"trailers")])
+RESPONSE = HeaderTemplate([(b":status", b"200"), (b"content-type", b"application/grpc")])
+TRAILERS = [(":status", "200"), ("grpc-status", "0")]
+
+
+class Gate:
+    """A byte stream whose writes wait while it is shut."""
+
+    def __init__(self, stream):
+        self._stream = stream
+        self._open = anyio.Event()
+        self._open.set()
+        self.waiting = False
+
+    def shut(self):
+        """Hold back every write from now on."""
+        self._open = anyio.Event()
+
+    def open(self):
+        """Let them go."""
+        self._open.set()
+
+    async def send(self, data):
+        self.waiting = True
+        await self._open.wait()
+        self.waiting = False
+        await self._stream.send(data)
+
+    def __getattr__(self, name):
+        return getattr(self._stream, name)
+
+
+class Site:
+    """A connection and its raw peer; a client's stream 1, or a server's first request, is ``stream``."""
+
+    def __init__(self, *, client, settings=None):
+        ours, theirs = memory_pair()
+        self.gate = Gate(ours)
+        self.requests = []
+        self.connection = Connection(self.gate, client=client, settings=settings, on_request=self.requests.append)
+        self.peer = RawPeer(theirs)
+        self.done = []
+        self._client = client
+
+    async def begin(self, streams=1, **settings):
+        """Say hello and open streams."""
+        if self._client:
+            await self.peer.accept(**settings)
+            await until(lambda: self.connection.ready)
+            self.streams = [self.connection.open_stream(REQUEST) for _ in range(streams)]
+        else:
+            await self.peer.begin(**settings)
+            for number in range(streams):
+                await self.peer.send(self.peer.headers(2 * number + 1, request_headers()))
+            await until(lambda: len(self.requests) == streams)
+            self.streams = self.requests
+            for stream in self.streams:
+                stream.send_headers(RESPONSE)
+        self.stream = self.streams[0]
+        await until(lambda: self.connection.writer.idle)
+
+    async def wait(self, name, waiting, *arguments):
+        """Wait for something, and note it."""
+        await waiting(*arguments)
+        self.done.append(name)
+
+
+@pytest.fixture
+async def site():
+    """Make a site, its connection running in a task group that is cancelled at the end."""
+    made = []
+    async with anyio.create_task_group() as tasks:
+
+        def make(**options):
+            made.append(Site(**options))
+            made[-1].tasks = tasks
+            tasks.start_soon(made[-1].connection.run)
+            return made[-1]
+
+        yield make
+        tasks.cancel_scope.cancel()
+    for each in made:
+        await each.peer.stream.aclose()
+
+
+async def _reset(site):
+    await site.peer.send(site.peer.reset(1, 8))
+
+
+async def _break_stream(site):
+    await site.peer.send(site.peer.data(1, message(b"x")), b"\0\0\4\x08\0\0\0\0\1\0\0\0\0")  # WINDOW_UPDATE of 0
+
+
+async def _break_connection(site):
+    await site.peer.send(site.peer.data(99, b"x"))
+
+
+async def _leave(site):
+    await site.peer.stream.aclose()
+
+
+async def _close(site):
+    site.connection.close()
+
+
+async def _cancel_run(site):
+    site.connection.abort()
+
+
+async def _fail_urgently(site):
+    site.stream.fail(Failure(Status.DEADLINE_EXCEEDED, "too late", urgent=True))
+
+
+async def _release(site):
+    site.stream.release()
+
+
+async def _go_away(site):
+    await site.peer.send(site.peer.goaway(0))
+
+
+ENDS = [_reset, _break_stream, _break_connection, _leave, _close, _cancel_run, _fail_urgently, _release]
+
+
+@pytest.mark.parametrize("end", [*ENDS, _go_away])
+@pytest.mark.parametrize("client", [True, False])
+async def test_a_stream_that_ends_wakes_all_who_wait_on_it(site, client, end):
+    """One task receives, several wait for room; nobody is left behind, whatever ended the stream."""
+    if end is _go_away and not client:
+        return  # it is about streams of a client
+    made = site(client=client, settings=WireSettings(send_high_water=10))
+    await made.begin(INITIAL_WINDOW_SIZE=0)
+    assert made.stream.send(b"more than ten bytes") is False
+    names = ["room 1", "room 2", "room 3"]
+    for name in names:
+        made.tasks.start_soon(made.wait, name, made.stream.room)
+    if end is not _release:  # whoever releases a stream receives no more from it
+        names.append("message")
+        made.tasks.start_soon(made.wait, "message", made.stream.receive)
+    await turns(5)
+    assert made.done == []
+    await end(made)
+    await until(lambda: sorted(made.done) == sorted(names))
+    assert (made.stream.failure is not None) == (end is not _release)
+    made.stream.release()
+
+
+@pytest.mark.parametrize("end", ENDS)
+async def test_a_stream_that_ends_gives_up_its_place_in_the_queue(site, end):
+    """A handler whose turn to queue has not come hears of the end of its call at once, though the writer is busy."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
+    await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
+    _, blocking, busy = made.streams
+    blocking.send(bytes(200))
+    made.gate.shut()
+    busy.connection.wire.ping(b"12345678")
+    made.connection.wake_writer()
+    await until(lambda: made.gate.waiting)
+    made.tasks.start_soon(made.wait, "turn", made.stream.turn, 50)
+    await until(lambda: made.connection.writer.send_waiters)
+    await end(made)
+    await until(lambda: made.done == ["turn"])
+    assert made.connection.writer.send_waiters == []
+    made.gate.open()
+    for stream in made.streams:
+        stream.release()
+
+
+async def test_a_client_that_has_its_answer_waits_for_no_room(site):
+    """The response is complete: what else the request had to say interests nobody."""
+    made = site(client=True, settings=WireSettings(send_high_water=10))
+    await made.begin(INITIAL_WINDOW_SIZE=0)
+    made.stream.send(bytes(100))
+    made.tasks.start_soon(made.wait, "room", made.stream.room)
+    await turns(5)
+    await made.peer.send(made.peer.headers(1, TRAILERS, end=True))
+    await until(lambda: made.done == ["room"])
+    assert made.stream.failure is None
+    made.stream.release()
+
+
+async def test_a_server_whose_request_has_ended_still_waits_for_room(site):
+    """It is the answer that waits, and its reader has not gone."""
+    made = site(client=False, settings=WireSettings(send_high_water=10))
+    await made.begin(INITIAL_WINDOW_SIZE=0)
+    await made.peer.send(made.peer.data(1, end=True))
+    await until(lambda: made.stream.ended)
+    made.stream.send(bytes(100))
+    made.tasks.start_soon(made.wait, "room", made.stream.room)
+    await turns(10)
+    assert made.done == []
+    await made.peer.send(made.peer.window(1, 1_000))
+    await until(lambda: made.done == ["room"])
+    made.stream.release()
+
+
+@pytest.mark.parametrize("client", [True, False])
+async def test_room_comes_at_the_low_water_mark(site, client):
+    """All who wait go on when half of the high-water mark is left, and not before."""
+    made = site(client=client, settings=WireSettings(send_high_water=100))
+    await made.begin(INITIAL_WINDOW_SIZE=0)
+    assert made.stream.send(bytes(195)) is False
+    for name in ("one", "two"):
+        made.tasks.start_soon(made.wait, name, made.stream.room)
+    await made.peer.send(made.peer.window(1, 149))
+    await until(lambda: made.connection.wire.streams[1].out_size == 51)
+    await turns(10)
+    assert made.done == []
+    await made.peer.send(made.peer.window(1, 1))
+    await until(lambda: sorted(made.done) == ["one", "two"])
+    await made.stream.room()  # there is room: no wait
+    made.stream.release()
+
+
+async def test_the_writer_that_falls_idle_calls_up_who_can_send_at_once(site):
+    """Streams that their peer does not read fill the connection; one that it does read waits for the writer only."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
+    await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
+    blocking, reading = made.streams
+    blocking.send(bytes(200))
+    await made.peer.send(made.peer.window(3, 1_000))
+    await until(lambda: made.connection.wire.streams[3].send_window == 1_000)
+    made.gate.shut()
+    made.connection.wire.ping(b"12345678")
+    made.connection.wake_writer()
+    await until(lambda: made.gate.waiting)
+    assert not made.connection.writer.has_turn(3, 50)
+    made.tasks.start_soon(made.wait, "turn", reading.turn, 50)
+    await turns(5)
+    assert made.done == []
+    made.gate.open()
+    await until(lambda: made.done == ["turn"])
+    for stream in made.streams:
+        stream.release()
+
+
+async def test_one_small_message_of_each_stream_passes_a_full_queue(site):
+    """A stream that nobody reads keeps no other from its first word, and has no second one: the sum is bounded."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
+    await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
+    blocking, other = made.streams
+    blocking.send(bytes(200))
+    writer = made.connection.writer
+    assert (writer.has_turn(3, 10), writer.has_turn(3, 11)) == (True, False)
+    other.send(bytes(10))
+    assert not writer.has_turn(3, 10)
+    for stream in made.streams:
+        stream.release()
+
+
+async def test_only_one_at_a_time_is_called_up_by_an_idle_writer(site):
+    """What can leave at once is one message: the next waits until that was written."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
+    await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
+    made.stream.send(bytes(200))
+    await made.peer.send(made.peer.window(3, 1_000), made.peer.window(5, 1_000))
+    await until(lambda: made.connection.wire.streams[5].send_window == 1_000)
+    made.gate.shut()
+    made.connection.wire.ping(b"12345678")
+    made.connection.wake_writer()
+    await until(lambda: made.gate.waiting)
+
+    async def send(stream):
+        await stream.turn(50)
+        made.done.append(stream.id)
+        made.gate.shut()
+        stream.send(bytes(50))
+
+    for number, stream in enumerate(made.streams[1:], 1):
+        made.tasks.start_soon(send, stream)
+        await until(lambda number=number: len(made.connection.writer.send_waiters) == number)
+    made.gate.open()
+    await until(lambda: made.gate.waiting and made.done)
+    await turns(10)
+    assert made.done == [3]
+    made.gate.open()
+    await until(lambda: made.done == [3, 5])
+    made.gate.open()
+    for stream in made.streams:
+        stream.release()
+
+
+async def test_those_who_wait_go_on_in_order_as_the_queue_falls(site):
+    """First come, first served: one by one below the high-water mark, together below half of it."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=200))
+    await made.begin(streams=4, INITIAL_WINDOW_SIZE=0)
+    made.stream.send(bytes(295))
+    for number, stream in enumerate(made.streams[1:]):
+        made.tasks.start_soon(made.wait, number, stream.turn, 60)
+        await until(lambda number=number: len(made.connection.writer.send_waiters) == number + 1)
+    await made.peer.send(made.peer.window(1, 200))
+    await until(lambda: made.connection.wire.outbox.data_size == 100)
+    await turns(10)
+    assert made.done == [0]
+    await made.peer.send(made.peer.window(1, 39))
+    await until(lambda: made.done == [0, 1, 2])
+    for stream in made.streams:
+        stream.release()
+
+
+@pytest.mark.parametrize("end", [_release, _reset, _break_stream])
+async def test_what_a_stream_leaves_behind_makes_room_for_those_who_wait(site, end):
+    """What it had queued is gone at once, and with it the reason to wait, though the writer is busy."""
+    made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
+    await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
+    made.stream.send(bytes(200))
+    made.gate.shut()
+    made.connection.wire.ping(b"12345678")
+    made.connection.wake_writer()
+    await until(lambda: made.gate.waiting)
+    made.tasks.start_soon(made.wait, "turn", made.streams[1].turn, 50)
+    await until(lambda: made.connection.writer.send_waiters)
+    await end(made)
+    await until(lambda: made.done == ["turn"])
+    assert made.streams[1].failure is None
+    made.gate.open()
+    for stream in made.streams:
+        stream.release()
+
+
+async def test_a_cancelled_place_in_the_queue_is_given_up(site):
+    """Whoever was cancelled is neither called up nor counted as held."""
+    made = site(client=False, settings=WireSettings(connection_high_water=100))
+    await made.begin(INITIAL_WINDOW_SIZE=0)
+    made.stream.send(bytes(200))
+    with anyio.move_on_after(0.01):
+        await made.stream.turn(50)
+    assert made.connection.writer.send_waiters == []
+    assert not made.connection.wire.streams[1].held
+    made.stream.release()
+
+
+async def test_the_writer_knows_what_it_has_handed_on(site):
+    """Only streams whose headers were given to the transport may have reached the peer."""
+    made = site(client=True)
+    await made.begin()
+    assert made.connection.writer.handed == 3
+    made.gate.shut()
+    made.connection.wire.ping(b"12345678")
+    made.connection.wake_writer()
+    await until(lambda: made.gate.waiting)
+    unsent = made.connection.open_stream(REQUEST)
+    assert made.connection.writer.handed == unsent.id
+    await made.peer.send(made.peer.goaway(0, ErrorCodes.NO_ERROR))
+    await until(lambda: unsent.failure)
+    assert (unsent.failure.unprocessed, unsent.failure.unsent) == (True, True)
+    assert (made.stream.failure.unprocessed, made.stream.failure.unsent) == (True, False)
+    made.gate.open()
+    unsent.release()
+    made.stream.release()

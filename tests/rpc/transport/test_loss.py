@@ -1,0 +1,176 @@
+"""The text of a lost connection is the same on both event loops, whoever notices first."""
+
+import errno
+import os
+import socket
+import ssl
+import struct
+
+import anyio
+import pytest
+
+from orbit_net._rpc.http2 import HeaderTemplate
+from orbit_net._rpc.transport.loss import describe_loss
+from orbit_net._rpc.transport.tlsstream import TlsStream
+from orbit_net.errors import ConnectError, ConnectionLost
+from orbit_net.net import Connection, SocketStream
+from support.memory import memory_pair
+from support.settle import until
+
+pytestmark = pytest.mark.anyio
+
+REQUEST = HeaderTemplate([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a.B/C"), (b"te", b"trailers")])
+RESET = "the connection was reset by the peer"
+
+
+def caused(error, cause):
+    """Return ``error`` as an event loop raises it, with what the system said behind it."""
+    error.__cause__ = cause
+    return error
+
+
+def meanwhile(error, context):
+    """Return ``error`` as it is raised while another is handled."""
+    error.__context__ = context
+    return error
+
+
+@pytest.mark.parametrize("depth", range(4))
+@pytest.mark.parametrize("number", [errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED, errno.ESHUTDOWN])
+def test_a_reset_has_one_text(number, depth):
+    """Whatever the system calls it, and however deep it is hidden."""
+    error = OSError(number, os.strerror(number))
+    for level in range(depth):
+        error = (caused, meanwhile)[level % 2](anyio.BrokenResourceError(), error)
+    assert describe_loss(error) == RESET
+
+
+@pytest.mark.parametrize("depth", range(3))
+@pytest.mark.parametrize("number", [errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETDOWN])
+def test_other_errors_of_the_system(number, depth):
+    """They are told in its words, without the number."""
+    error = OSError(number, os.strerror(number))
+    for _ in range(depth):
+        error = caused(anyio.BrokenResourceError(), error)
+    assert describe_loss(error) == f"the connection was lost: {os.strerror(number)}"
+
+
+def test_what_has_a_text_keeps_it():
+    """What TLS has found out is not hidden by what came with it."""
+    alert = ssl.SSLError(1, "[SSL: TLSV1_ALERT_UNKNOWN_CA] tlsv1 alert unknown ca")
+    assert describe_loss(caused(anyio.BrokenResourceError("the server refused our certificate"), alert)) == (
+        "the server refused our certificate"
+    )
+    assert "unknown ca" in describe_loss(alert)
+    assert describe_loss(OSError("no number")) == "no number"
+
+
+def test_what_has_none():
+    """No name of a class is shown to the user."""
+    for error in (anyio.BrokenResourceError(), anyio.ClosedResourceError(), OSError()):
+        assert describe_loss(error) == "the connection was lost"
+    endless = anyio.BrokenResourceError()
+    endless.__context__ = other = anyio.BrokenResourceError()
+    other.__context__ = endless
+    assert describe_loss(endless) == "the connection was lost"
+
+
+class Rude:
+    """A listener of one connection that is ended by a RST, as a process that is killed under load ends its own."""
+
+    def __init__(self, listener):
+        self.port = listener.getsockname()[1]
+        self._listener = listener
+        self._socket = None
+        self.taken = None
+
+    async def take(self):
+        """Accept the connection."""
+        await anyio.wait_readable(self._listener)
+        self._socket, _ = self._listener.accept()
+        self._socket.setblocking(False)
+        self.taken = SocketStream(self._socket)
+
+    async def reset(self):
+        """End it; a stream of anyio's might say the end of its data before."""
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        anyio.notify_closing(self._socket)
+        self._socket.close()
+
+
+@pytest.fixture
+async def rude():
+    """A :class:`Rude`."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        rude = Rude(listener)
+        yield rude
+        if rude.taken is not None:
+            await anyio.aclose_forcefully(rude.taken)
+
+
+@pytest.mark.parametrize("writing", [False, True])
+async def test_a_reset_over_tcp(rude, writing):
+    """The connection's error and every stream's failure say it, whether the reader or the writer ran into it."""
+    stream = await anyio.connect_tcp("127.0.0.1", rude.port)
+    await rude.take()
+    connection = Connection(stream, client=True)
+    call = connection.open_stream(REQUEST)
+    if writing:
+        await rude.reset()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(connection.run)
+        if not writing:
+            await until(lambda: connection.writer.idle)
+            await rude.reset()
+        await connection.wait_closed()
+    assert isinstance(connection.error, ConnectionLost)
+    assert str(connection.error) == call.failure.message == RESET
+    call.release()
+
+
+@pytest.mark.parametrize("kind", ["reset", "closed"])
+async def test_a_handshake_that_breaks_off(kind, rude):
+    """That of TLS is told in the same words."""
+    stream = await anyio.connect_tcp("127.0.0.1", rude.port)
+    await rude.take()
+    context = ssl.create_default_context()
+    with pytest.raises(ConnectError) as caught:
+        async with anyio.create_task_group() as tasks:
+
+            async def leave():
+                await rude.taken.receive()
+                await (rude.reset() if kind == "reset" else rude.taken.aclose())
+
+            tasks.start_soon(leave)
+            try:
+                await TlsStream(stream, context, host="localhost").handshake()
+            except ConnectError as error:
+                failure = error
+            tasks.cancel_scope.cancel()
+        raise failure
+    assert (
+        str(caught.value)
+        == {
+            "reset": f"the TLS handshake broke off: {RESET}",
+            "closed": "the server closed the connection during the handshake",
+        }[kind]
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["send", "receive"])
+@pytest.mark.parametrize("error", [anyio.BrokenResourceError, anyio.ClosedResourceError])
+async def test_a_byte_stream_without_a_system(method, error, monkeypatch):
+    """A stream that says nothing of the reason gives a plain text."""
+
+    async def fail(*arguments):
+        raise error
+
+    ours, theirs = memory_pair()
+    connection = Connection(ours, client=True)
+    monkeypatch.setattr(ours, method, fail)
+    call = connection.open_stream(REQUEST)
+    await connection.run()
+    assert str(connection.error) == call.failure.message == "the connection was lost"
+    await theirs.aclose()

@@ -1,0 +1,311 @@
+"""A socket without a transport of the event loop: as anyio's streams are, on TCP and Unix sockets."""
+
+import errno
+import socket
+import time
+from contextlib import asynccontextmanager
+
+import anyio
+import anyio.lowlevel
+import pytest
+from anyio.abc import SocketAttribute
+
+from orbit_net._rpc.transport import connector
+from orbit_net.client import ChannelSettings
+from orbit_net.errors import ConnectError
+from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect
+from orbit_net.server import ServerSettings
+from support.echo import running
+from support.loops import THREE_LOOPS
+from support.patience import HANG
+
+pytestmark = [pytest.mark.anyio, THREE_LOOPS]
+
+
+@asynccontextmanager
+async def pair(family=socket.AF_UNIX):
+    """Two ends of one connection."""
+    ends = [SocketStream(end) for end in socket.socketpair(family)]
+    with anyio.fail_after(HANG):
+        yield ends
+    for end in ends:
+        await end.aclose()
+
+
+async def test_what_is_sent_arrives_in_order():
+    """Whatever the sizes, with one task that sends and one that receives; then comes the end."""
+    pieces = [bytes([number % 251]) * (number * 997 % 70_000) for number in range(200)]
+    async with pair() as (near, far), anyio.create_task_group() as tasks:
+
+        async def send():
+            for piece in pieces:
+                await near.send(piece)
+            await near.send_eof()
+
+        tasks.start_soon(send)
+        received = bytearray()
+        with pytest.raises(anyio.EndOfStream):
+            while True:
+                received += await far.receive(10_000)
+        assert received == b"".join(pieces)
+
+
+async def test_a_cancelled_send_tears_nothing():
+    """What did not leave leaves with the next send, in its place."""
+    message = bytes(range(256)) * 20_000
+    async with pair() as (near, far):
+        with anyio.move_on_after(0.01) as given_up:
+            await near.send(message)
+        assert given_up.cancelled_caught
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(near.send, b"next")
+            received = bytearray()
+            while len(received) < len(message) + 4:
+                received += await far.receive()
+        assert received == message + b"next"
+
+
+async def test_what_fits_leaves_at_once():
+    """Pieces go out by one call, and False says that a part is left."""
+    async with pair() as (near, far):
+        assert near.send_now([b"one ", memoryview(b"two"), *[b"."] * 100])
+        assert await far.receive() == b"one two" + b"." * 100
+        assert not near.send_now([bytes(2**24)])
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(near.flush)
+            left = 2**24
+            while left:
+                left -= len(await far.receive(2**20))
+
+
+async def test_a_socket_that_always_has_data_lets_the_others_go_on():
+    """Both directions yield to the scheduler after a bounded amount, though they never have to wait."""
+    turns = 0
+
+    async def other():
+        nonlocal turns
+        while True:
+            await anyio.lowlevel.checkpoint()
+            turns += 1
+
+    async with pair() as (near, far), anyio.create_task_group() as tasks:
+        tasks.start_soon(other)
+        for _ in range(1_000):
+            await near.send(bytes(16_384))
+            left = 16_384
+            while left:
+                left -= len(await far.receive(min(left, 8_192)))
+        assert turns > 10
+        tasks.cancel_scope.cancel()
+
+
+async def test_a_cancelled_receive_loses_nothing():
+    """Whenever the bytes come, before the cancellation or after it."""
+    async with pair() as (near, far):
+        received = bytearray()
+        for number in range(300):
+            async with anyio.create_task_group() as tasks:
+
+                async def receive():
+                    received.extend(await near.receive())
+
+                tasks.start_soon(receive)
+                for _ in range(number % 7):
+                    await anyio.lowlevel.checkpoint()
+                await far.send(bytes([number % 251]))
+                for _ in range(number % 5):
+                    await anyio.lowlevel.checkpoint()
+                tasks.cancel_scope.cancel()
+        await far.send_eof()
+        with pytest.raises(anyio.EndOfStream):
+            while True:
+                received += await near.receive()
+        assert received == bytes(number % 251 for number in range(300))
+
+
+async def test_bytes_that_came_before_a_cancellation_from_outside(anyio_backend_name):
+    """asyncio cancels a task whose bytes are there already; the next one gets them, as many as it asks for."""
+    if anyio_backend_name != "asyncio":
+        pytest.skip("not applicable: trio has no foreign cancellation")
+    import asyncio
+
+    async with pair() as (near, far):
+        reading = asyncio.create_task(near.receive())
+        await anyio.wait_all_tasks_blocked()
+        await far.send(b"abcdef")
+        near._arrivals._read()  # as the loop does when the socket is readable
+        reading.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await reading
+        assert [await near.receive(4), await near.receive(4)] == [b"abcd", b"ef"]
+
+
+async def test_bytes_keep_their_order_after_a_cancellation(anyio_backend_name):
+    """Though the read before had filled its room, so that the socket is asked first: what is in hand is older."""
+    if anyio_backend_name != "asyncio":
+        pytest.skip("not applicable: trio has no foreign cancellation")
+    import asyncio
+
+    async with pair() as (near, far):
+        await far.send(b"1234")
+        assert await near.receive(4) == b"1234"
+        reading = asyncio.create_task(near.receive(4))
+        await anyio.wait_all_tasks_blocked()
+        await far.send(b"abcd")
+        near._arrivals._read()
+        reading.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await reading
+        await far.send(b"efgh")
+        assert [await near.receive(4), await near.receive(4)] == [b"abcd", b"efgh"]
+
+
+async def test_one_task_at_a_time_receives():
+    """Another is refused at once, and the first gets what comes."""
+    async with pair() as (near, far), anyio.create_task_group() as tasks:
+        received = []
+
+        async def receive():
+            received.append(await near.receive())
+
+        tasks.start_soon(receive)
+        await anyio.wait_all_tasks_blocked()
+        with pytest.raises(anyio.BusyResourceError):
+            await near.receive()
+        await far.send(b"for the first")
+    assert received == [b"for the first"]
+
+
+async def test_what_nobody_reads_costs_nothing():
+    """The event loop does not turn for a socket that is readable while its task does something else."""
+    async with pair() as (near, far):
+        await far.send(b"first")
+        assert await near.receive() == b"first"
+        await far.send(b"second")
+        before = time.process_time()
+        await anyio.sleep(0.3)
+        assert time.process_time() - before < 0.1
+        assert await near.receive() == b"second"
+
+
+async def test_closing_ends_whoever_waits():
+    """With the error of anyio's streams, on either side; and to close twice does nothing."""
+    async with pair() as (near, far):
+        errors = []
+
+        async def receive():
+            try:
+                await near.receive()
+            except anyio.ClosedResourceError as error:
+                errors.append(error)
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(receive)
+            await anyio.wait_all_tasks_blocked()
+            await near.aclose()
+        await near.aclose()
+        assert len(errors) == 1
+        with pytest.raises(anyio.ClosedResourceError):
+            await near.receive()
+        with pytest.raises(anyio.EndOfStream):
+            await far.receive()
+        with pytest.raises(anyio.BrokenResourceError):
+            while True:
+                await far.send(b"to nobody")
+
+
+async def test_it_knows_both_ends(tmp_path):
+    """By anyio's attributes, whose names applications may know."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        stream = await connect(TcpAddress("localhost", port))
+        assert stream.extra(SocketAttribute.remote_address) == ("127.0.0.1", port)
+        assert stream.extra(SocketAttribute.local_port) == stream.extra(SocketAttribute.raw_socket).getsockname()[1]
+        await stream.aclose()
+    path = str(tmp_path / "socket")
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind(path)
+        server.listen(0)
+        stream = await connect(UnixAddress(path))
+        assert stream.extra(SocketAttribute.remote_address) == path
+        await stream.aclose()
+
+
+async def test_a_full_backlog_of_a_unix_socket_is_waited_for(tmp_path):
+    """The system refuses at once what TCP would have queued; somebody who accepts makes room."""
+    path = str(tmp_path / "socket")
+    with socket.socket(socket.AF_UNIX) as server, anyio.fail_after(HANG):
+        server.bind(path)
+        server.listen(0)
+        first = await connect(UnixAddress(path))
+        async with anyio.create_task_group() as tasks:
+            later = []
+
+            async def come_later():
+                later.append(await connect(UnixAddress(path)))
+
+            tasks.start_soon(come_later)
+            tasks.start_soon(come_later)
+            await anyio.lowlevel.checkpoint()
+            accepted = []
+            while len(accepted) < 3:
+                await anyio.wait_readable(server)
+                accepted.append(server.accept()[0])
+        assert len(later) == 2
+        for stream in (first, *later):
+            await stream.aclose()
+        for end in accepted:
+            end.close()
+
+
+async def test_calls_run_over_it():
+    """Unary calls and a stream, with messages that are larger than any buffer."""
+    with anyio.fail_after(HANG):
+        async with running() as (_, _, stub):
+            for size in (0, 100, 3_000_000):
+                assert await stub.unary(bytes(size)) == bytes(size)
+
+
+@pytest.mark.slow
+async def test_a_small_call_passes_a_large_message():
+    """One of 64 MiB is on its way on the same connection, and calls beside it wait for a frame at a time."""
+    settings, channel_settings = ServerSettings(max_receive_message=2**27), ChannelSettings(max_receive_message=2**27)
+    with anyio.fail_after(HANG):
+        async with running(settings=settings, channel_settings=channel_settings) as (_, _, stub):
+            done = []
+
+            async def large():
+                done.append(len(await stub.unary(bytes(2**26))))
+
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(large)
+                for _ in range(5):
+                    assert await stub.unary(b"small") == b"small"
+                assert not done
+            assert done == [2**26]
+
+
+async def test_a_socket_that_is_lost_at_once_is_closed(monkeypatch):
+    """The server may reset it before its options are set."""
+    lost = []
+
+    def prepare_socket(raw, **_):
+        lost.append(raw)
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(connector, "prepare_socket", prepare_socket)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with pytest.raises(ConnectError, match="Invalid argument"):
+            await connect(TcpAddress("127.0.0.1", server.getsockname()[1]))
+    assert [raw.fileno() for raw in lost] == [-1]
+
+
+async def test_a_refusal_has_the_reason_of_the_system():
+    """For an address in numbers, a name, and a path."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+    for address in (TcpAddress("127.0.0.1", port), TcpAddress("localhost", port)):
+        with pytest.raises(ConnectError, match="refused"):
+            await connect(address)
+    with pytest.raises(ConnectError, match="No such file"):
+        await connect(UnixAddress("/nowhere/socket"))

@@ -1,0 +1,6 @@
+"""The tests of the scripts import them as packages."""
+
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "scripts"))

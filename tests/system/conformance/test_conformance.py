@@ -1,0 +1,102 @@
+"""The conformance testee's dialogue, where the runner comes from, and the list of known failures."""
+
+from __future__ import annotations
+
+import io
+import struct
+from enum import IntEnum
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from conformance import command, runner, testee
+
+from orbit_net.proto.orbit.shared import NodeIdProto
+
+LENGTH = struct.Struct("<I")
+
+
+class _Format(IntEnum):
+    PROTOBUF = 1
+    JSON = 2
+    TEXT_FORMAT = 4
+
+
+def _ask(*, binary=None, json=None, kind="node", output=_Format.PROTOBUF, category=0) -> dict[str, Any]:
+    request = SimpleNamespace(
+        message_type=kind,
+        protobuf_payload=binary,
+        json_payload=json,
+        requested_output_format=output,
+        test_category=category,
+    )
+    conformance = SimpleNamespace(
+        ConformanceRequest=SimpleNamespace(parse=lambda data: request),
+        ConformanceResponse=dict,
+        WireFormat=_Format,
+        TestCategory=SimpleNamespace(JSON_IGNORE_UNKNOWN_PARSING_TEST=3),
+    )
+    return testee.answer(conformance, {"type.googleapis.com/node": NodeIdProto}, b"")
+
+
+def test_valid_input_comes_back_in_the_requested_format() -> None:
+    data, text = bytes(NodeIdProto(key="one")), '{"key": "one"}'
+    assert _ask(binary=data) == _ask(json=text) == {"protobuf_payload": data}
+    assert _ask(binary=data, output=_Format.JSON) == {"json_payload": text}
+
+
+def test_invalid_input_is_a_parse_error() -> None:
+    assert "5 bytes are announced and 3 are left" in _ask(binary=b"\x0a\x05one")["parse_error"]
+    assert "unknown field" in _ask(json='{"other": 1}')["parse_error"]
+    assert _ask(json='{"other": 1}', category=3) == {"protobuf_payload": b""}
+
+
+def test_text_format_is_skipped() -> None:
+    assert list(_ask()) == list(_ask(binary=b"", output=_Format.TEXT_FORMAT)) == ["skipped"]
+
+
+def test_no_failure_is_known_beforehand() -> None:
+    """The runner's own question for a list of failures has an empty answer."""
+    assert _ask(kind="conformance.FailureSet") == {"protobuf_payload": b""}
+
+
+def test_dialogue(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each answer stands behind its length; the end of the input ends the program."""
+    monkeypatch.setattr(testee, "answer", lambda conformance, types, data: NodeIdProto(key=data.decode()))
+    answers = io.BytesIO()
+    testee.serve(None, {}, io.BytesIO(LENGTH.pack(3) + b"one" + LENGTH.pack(3) + b"two"), answers)
+    assert answers.getvalue() == b"".join(LENGTH.pack(5) + b"\x0a\x03" + key for key in (b"one", b"two"))
+
+
+@pytest.mark.slow
+def test_runner_of_the_environment_comes_first(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """PROTOBUF_CONFORMANCE_RUNNER names a program, with its protos beside its folder."""
+    program = tmp_path / "bin" / "runner"
+    program.parent.mkdir()
+    program.write_text("#!/bin/sh\nexit 0\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PROTOBUF_CONFORMANCE_RUNNER", str(program))
+    found = runner.find(tmp_path / "unused")
+    assert found == runner.Runner((str(program),), tmp_path / "include")
+
+
+def test_a_machine_without_npm(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    """Where the runner cannot be had, one line says what would help; only CI may demand it."""
+    monkeypatch.delenv("PROTOBUF_CONFORMANCE_RUNNER", raising=False)
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.setattr(runner.shutil, "which", lambda name: None)
+    monkeypatch.setattr(command, "_FOLDER", tmp_path)
+    assert command.main([]) == 0
+    [line] = capsys.readouterr().out.splitlines()
+    assert "npm is not here" in line
+    assert "PROTOBUF_CONFORMANCE_RUNNER" in line
+    monkeypatch.setenv("CI", "1")
+    assert command.main([]) == 1
+
+
+def test_no_failures_are_known(tmp_path: Path) -> None:
+    """The list says what it is for, and the runner gets the bare names, of which there are none."""
+    text = command._FAILURES.read_text()
+    assert text.startswith("#")
+    assert command._known_failures(tmp_path).read_text().split() == []

@@ -1,0 +1,156 @@
+"""What opens and closes with an application, whatever framework it is of."""
+
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+
+from orbit_net._base.aio.tasks import Openable
+from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError
+from orbit_net.frameworks import cleanup_ctx, lifespan, with_lifespan
+from orbit_net.server import Server, current_call
+from support.echo import Echo, EchoStub, RawCodec
+
+pytestmark = pytest.mark.anyio
+
+
+class Life(Openable):
+    """Notes what becomes of it."""
+
+    def __init__(self, name, seen, error=None):
+        self.name, self.seen, self.error = name, seen, error
+
+    async def open(self):
+        if self.error is not None:
+            raise self.error
+        self.seen.append(f"+{self.name}")
+        return self
+
+    async def aclose(self):
+        await anyio.lowlevel.checkpoint()
+        self.seen.append(f"-{self.name}")
+
+
+async def answer(application, *received):
+    """Return what an ASGI application says to what it is sent."""
+    sent, messages = [], iter(received)
+
+    async def receive():
+        return next(messages)
+
+    async def send(message):
+        sent.append((message["type"], message.get("message")))
+
+    try:
+        await application({"type": "lifespan"}, receive, send)
+    except LookupError as error:
+        sent.append(error)
+    return sent
+
+
+CONTEXTS = {
+    "lifespan": lambda *lives: lifespan(*lives)(None),
+    "cleanup_ctx": lambda *lives: asynccontextmanager(cleanup_ctx(*lives))(None),  # as aiohttp does
+}
+
+
+@pytest.mark.parametrize("kind", CONTEXTS)
+async def test_opened_in_order_and_closed_in_reverse(kind):
+    """Whether it is there already or made for the occasion."""
+    seen = []
+    async with CONTEXTS[kind](Life("a", seen), lambda: Life("b", seen)):
+        assert seen == ["+a", "+b"]
+    assert seen == ["+a", "+b", "-b", "-a"]
+
+
+@pytest.mark.parametrize("kind", CONTEXTS)
+async def test_a_start_that_fails_closes_what_was_opened(kind):
+    """And the error is that of the start."""
+    seen = []
+    with pytest.raises(LookupError):
+        async with CONTEXTS[kind](Life("a", seen), Life("b", seen, LookupError("no b"))):
+            seen.append("never")
+    assert seen == ["+a", "-a"]
+
+
+async def test_a_state_for_each_start():
+    """What has a name is in the state; a function makes a new one whenever the application starts."""
+    seen = []
+    context = lifespan(Life("a", []), first=lambda: Life("b", seen), second=lambda: Life("c", seen))
+    for _ in range(2):
+        async with context(None) as state:
+            assert {name: life.name for name, life in state.items()} == {"first": "b", "second": "c"}
+    assert seen == ["+b", "+c", "-c", "-b"] * 2
+    async with lifespan(Life("a", []))(None) as state:
+        assert state is None
+
+
+async def test_an_application_gets_a_lifespan():
+    """It is asked everything else itself."""
+    seen = []
+
+    async def application(scope, receive, send):
+        seen.append(scope["type"])
+
+    whole = with_lifespan(application, Life("a", seen))
+    await whole({"type": "http"}, None, None)
+    told = await answer(whole, {"type": "lifespan.startup"}, {"type": "lifespan.shutdown"})
+    assert told == [("lifespan.startup.complete", None), ("lifespan.shutdown.complete", None)]
+    assert seen == ["http", "+a", "-a"]
+    told = await answer(with_lifespan(application, Life("a", [], LookupError("no a"))), {"type": "lifespan.startup"})
+    assert told[0] == ("lifespan.startup.failed", "no a")
+    assert isinstance(told[1], LookupError)
+
+
+async def test_a_channel_serves_once():
+    """The second start says what to do."""
+    context = lifespan(Channel("127.0.0.1:1"))
+    async with context(None):
+        pass
+    with pytest.raises(ConfigurationError, match="a channel can be entered once; make a new one"):
+        async with context(None):
+            pass
+
+
+@pytest.mark.parametrize("give", [lifespan, cleanup_ctx, lambda life: with_lifespan(None, life)])
+def test_what_cannot_be_opened(give):
+    """Is refused where it is given."""
+    with pytest.raises(
+        ConfigurationError, match="'localhost:1'; it must be a channel, a server or a node, or what makes"
+    ):
+        give("localhost:1")
+
+
+@pytest.mark.parametrize("kind", CONTEXTS)
+async def test_call_that_is_open_at_shutdown_is_answered(kind):
+    begun, draining, replies = anyio.Event(), anyio.Event(), []
+
+    class UntilDrained(Echo):
+        async def unary(self, request):
+            current_call().on_drain(draining.set)
+            begun.set()
+            await draining.wait()
+            return request
+
+    async def call(target):
+        async with Channel(target, codec=RawCodec()) as channel:
+            replies.append(await EchoStub(channel).unary(b"answered"))
+
+    server = Server([UntilDrained()], codec=RawCodec())
+    async with anyio.create_task_group() as tasks, CONTEXTS[kind](server):
+        tasks.start_soon(call, *await server.listen("127.0.0.1:0"))
+        await begun.wait()
+    assert replies == [b"answered"]
+
+
+async def test_failed_startup_closes_without_a_drain():
+    class Drainable(Life):
+        async def drain(self):
+            self.seen.append("drained")
+
+    seen = []
+    with pytest.raises(LookupError):
+        async with lifespan(Drainable("a", seen), Life("b", seen, LookupError()))(None):
+            pass
+    assert seen == ["+a", "-a"]

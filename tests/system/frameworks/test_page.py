@@ -1,0 +1,131 @@
+"""The programs of docs/frameworks.md run by the commands below them, and answer by calls to a server."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.error import URLError
+from urllib.request import urlopen
+
+import pytest
+
+from orbit_net import sync
+from orbit_net.health import OrbitHealthService
+from support.etcd_server import free_ports
+from support.patience import HANG
+
+pytestmark = [pytest.mark.once, pytest.mark.slow]
+
+PAGE = (Path(__file__).parents[3] / "docs" / "frameworks.md").read_text("utf-8")
+PROGRAMS = re.findall(r"^```py\n# app\.py\n(.*?)^```\n\n```sh\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+CELLS = re.findall(r"^```py\n# a cell\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+BLOCKS = re.findall("^```py\n", PAGE, re.MULTILINE)
+
+
+@pytest.fixture(scope="module")
+def target():
+    """Where a server answers that is SERVING."""
+    with sync.Server([OrbitHealthService()]) as server:
+        yield server.listen("localhost:0")[0]
+
+
+def needed(text):
+    """Skip where a framework that ``text`` imports or runs is not installed."""
+    for name in ("fastapi", "starlette", "uvicorn", "uvloop", "hypercorn", "aiohttp", "django"):
+        if re.search(rf"\b{name}\b", text):
+            pytest.importorskip(name, reason=f"{name} is not installed")
+
+
+@contextmanager
+def running(program, command, folder, target):
+    """Give the URL of a web application while it runs; it must end well, and have nothing to complain of."""
+    [port] = free_ports(1)
+    (folder / "app.py").write_text(program.replace("localhost:50051", target).replace("8000", str(port)), "utf-8")
+    name, *arguments = command.replace("8000", str(port)).split()
+    module = [] if name == "python" else ["-m", name]
+    with (folder / "log").open("w+") as log:
+        process = subprocess.Popen(
+            [sys.executable, "-W", "error::ResourceWarning", *module, *arguments],
+            cwd=folder,
+            stdout=log,
+            stderr=subprocess.STDOUT,
+        )
+        try:
+            yield f"http://localhost:{port}/"
+            process.send_signal(signal.SIGINT)
+            process.wait(HANG)
+        finally:
+            process.kill()
+            process.wait()
+            log.seek(0)
+            told = log.read()
+            print(told)
+    assert "Traceback" not in told
+    assert "Warning" not in told
+
+
+def fetch(url):
+    """Return what is there, as soon as somebody serves it."""
+    until = time.monotonic() + HANG
+    while True:
+        try:
+            with urlopen(url, timeout=HANG) as answer:
+                return answer.read().decode().strip('"')
+        except URLError:
+            assert time.monotonic() < until
+            time.sleep(0.05)
+
+
+@pytest.mark.parametrize(("program", "command"), PROGRAMS, ids=["fastapi", "starlette", "aiohttp", "django"])
+def test_a_program(program, command, tmp_path, target):
+    """The application asks the server in its handlers, and ends without a word of something left open."""
+    needed(program + command)
+    with running(program, command, tmp_path, target) as url:
+        assert fetch(url) == "SERVING"
+        if "blocking" in program:
+            assert fetch(f"{url}blocking") == "SERVING"
+
+
+@pytest.fixture
+def run():
+    """Run a cell in a kernel, and return what it shows; ``on_output`` is called when it prints."""
+    manager = pytest.importorskip("jupyter_client.manager", reason="jupyter-client is not installed")
+    pytest.importorskip("ipykernel", reason="ipykernel is not installed")
+    strict = os.environ | {"PYTHONWARNINGS": "error::ResourceWarning"}
+    kernel, client = manager.start_new_kernel(startup_timeout=HANG, env=strict)
+
+    def execute(cell, on_output=lambda kernel: None):
+        seen = []
+
+        def note(message):
+            content = message["content"]
+            if message["msg_type"] == "stream":
+                seen.append(content["text"].strip())
+                on_output(kernel)
+            elif message["msg_type"] in ("execute_result", "error"):
+                seen.append(content["data"]["text/plain"] if "data" in content else content["ename"])
+
+        client.execute_interactive(cell, timeout=HANG, output_hook=note)
+        return seen
+
+    yield execute
+    client.stop_channels()
+    kernel.shutdown_kernel()
+
+
+def test_a_notebook(run, target):
+    """The cells run one after the other, in one kernel, whose interrupt ends a call that waits."""
+    cells = [cell.replace("localhost:50051", target) for cell in CELLS]
+    assert [run(cell) for cell in cells] == [[], ["'SERVING'"], [], ["'SERVING'"]]
+    endless = "for reply in stub.watch(HealthCheckRequest(service='orbit')): print(reply.status.name)"
+    assert run(endless, lambda kernel: kernel.interrupt_kernel()) == ["SERVING", "KeyboardInterrupt"]
+    assert run(cells[-1]) == ["'SERVING'"]
+
+
+def test_everything_on_the_page_is_run():
+    """Each block is a program with its command, or a cell."""
+    assert len(PROGRAMS) + len(CELLS) == len(BLOCKS)

@@ -1,0 +1,127 @@
+"""What is loaded, and what is not: names of modules in a fresh interpreter, for seconds tell more of the machine."""
+
+import importlib
+import pkgutil
+import re
+import subprocess
+import sys
+
+import pytest
+
+import orbit_net
+
+pytestmark = pytest.mark.once
+
+# What only few programs use, and what betterproto2 brings with it.
+FEW = [
+    *("betterproto2", "csv", "dateutil", "email", "importlib.metadata", "json", "zipfile"),
+    *("grpclib.client", "grpclib.server", "orbit_net.grpclib", "orbit_net.proto", "orbit_net.telemetry"),
+    *("orbit_net._base.moved", "orbit_net._cluster", "orbit_net._tools"),
+    *("orbit_net._base.observe.calls", "orbit_net._base.observe.connections", "orbit_net._base.observe.observation"),
+    *("orbit_net._rpc.codec.compilation", "orbit_net._rpc.details", "orbit_net._rpc.services", "orbit_net._rpc.sync"),
+    "orbit_net._rpc.client.balancer.balancer",
+    "orbit_net._rpc.client.balancer.config",
+    "orbit_net._rpc.client.call_report",
+    "orbit_net._rpc.client.config.retry_policy",
+    "orbit_net._rpc.client.config.service_json",
+    "orbit_net._rpc.client.load",
+    "orbit_net._rpc.client.pool",
+    "orbit_net._rpc.client.retry.hedged_call",
+    "orbit_net._rpc.client.state_report",
+    "orbit_net._rpc.server.call_report",
+    "orbit_net._rpc.server.load",
+    "orbit_net._rpc.transport.connection_report",
+    "orbit_net._rpc.transport.credentials",
+    "orbit_net._rpc.transport.meter",
+    "orbit_net._rpc.transport.tlsstream",
+]
+
+CALL = """
+import anyio
+from grpclib.const import Cardinality, Handler
+from orbit_net.client import Channel, Stub
+from orbit_net.server import Server, Service
+
+class Bytes:
+    def encode(self, message, kind): return message
+    def decode(self, data, kind): return data
+
+class Echo(Service):
+    async def say(self, request): return request
+    def __mapping__(self):
+        return {"/a.Echo/Say": Handler(self._unary_unary(self.say), Cardinality.UNARY_UNARY, bytes, bytes)}
+
+async def main():
+    async with Server([Echo()], codec=Bytes()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=Bytes()) as channel:
+            assert await Stub(channel)._unary_unary("/a.Echo/Say", b"x", bytes, timeout=60) == b"x"
+
+anyio.run(main)
+"""
+
+
+def loaded_by(program):
+    """Return the modules that a program has loaded at its end."""
+    program += "\nimport sys; print('loaded:', *sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
+    return set(done.stdout.rpartition("loaded:")[2].split())
+
+
+def among(modules, names):
+    """Return which of ``modules`` are one of ``names``, or within one."""
+    return sorted(module for module in modules if any(f"{module}.".startswith(f"{name}.") for name in names))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "others"),
+    [
+        ("import orbit_net.client, orbit_net.server", ["anyio", "orbit_net._rpc"]),
+        ("from orbit_net.client import Channel, Stub; Channel('localhost:1')", ["orbit_net._rpc.server.server"]),
+        ("from orbit_net.server import Server, Service; Server([])", ["orbit_net._rpc.client"]),
+        (CALL, []),
+    ],
+    ids=["packages", "client", "server", "call"],
+)
+def test_a_program_loads_what_it_uses(program, others):
+    """A plain client loads no server, a server no client, and neither what only few have use for."""
+    loaded = loaded_by(program)
+    assert "orbit_net" in loaded
+    assert among(loaded, [*FEW, *others]) == []
+
+
+@pytest.mark.slow
+def test_a_node_needs_no_extra():
+    """What the command adds is not loaded with the package that it is made of."""
+    loaded = loaded_by("from orbit_net.node import NodeConfig, OrbitNode; import orbit_net._cluster.node.program")
+    assert among(loaded, ["typer", "rich", "orbit_net._tools", "prometheus_client", "trio"]) == []
+
+
+def test_what_few_use_is_there():
+    """The names above are modules, so that one which is renamed does not go unnoticed."""
+    for name in FEW:
+        importlib.import_module(name)
+
+
+def test_all_public_names_can_be_loaded():
+    """Each name of ``__all__`` is found in its package, by ``dir()`` too, whether it was loaded before or not."""
+    packages = [
+        module.name
+        for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net.")
+        if (module.ispkg or module.name.count(".") == 1) and not re.search(r"\.proto|\._", module.name)
+    ]
+    assert "orbit_net.client" in packages
+    for name in packages:
+        package = importlib.import_module(name)
+        assert set(package.__all__) <= set(dir(package)), name
+        for public in package.__all__:
+            getattr(package, public)
+
+
+def test_a_name_that_does_not_exist_is_an_error():
+    """As in any other module."""
+    with pytest.raises(ImportError, match="Chanel"):
+        from orbit_net.client import Chanel  # noqa: F401
+    with pytest.raises(AttributeError, match=r"module 'orbit_net.server' has no attribute 'Sever'"):
+        _ = importlib.import_module("orbit_net.server").Sever

@@ -1,0 +1,60 @@
+"""Rules of the package that import-linter cannot state. Its contracts, in pyproject.toml, check the layers."""
+
+import ast
+
+import pytest
+
+from support.layout import ROOT, WRITTEN, cycles, imports_of, name_of, paths, tree_of
+
+pytestmark = pytest.mark.once
+
+IMPURE = {"anyio", "asyncio", "logging", "os", "random", "select", "socket", "ssl", "threading", "time", "trio"}
+ASYNCHRONOUS = (ast.AsyncFunctionDef, ast.AsyncFor, ast.AsyncWith, ast.Await)
+OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_listener"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "core", ["_rpc/http2", "_rpc/codec", "_cluster/raft/core", "_cluster/transactions/core", "_cluster/keyspace/core"]
+)
+def test_a_core_has_no_io_clock_randomness_or_logging(core):
+    files = sorted((ROOT / core).glob("*.py"))
+    assert files
+    for path in files:
+        assert not {name.partition(".")[0] for name in imports_of(path)} & IMPURE, path
+        assert [node.lineno for node in ast.walk(tree_of(path)) if isinstance(node, ASYNCHRONOUS)] == [], path
+
+
+@pytest.mark.slow
+def test_only_the_transport_opens_sockets():
+    folders = {
+        path.parent.relative_to(ROOT).as_posix()
+        for path in WRITTEN
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.Attribute) and node.attr in OPENERS
+    }
+    assert folders == {"_rpc/transport"}
+
+
+@pytest.mark.slow
+@paths(WRITTEN)
+def test_every_module_has_a_docstring(path):
+    assert ast.get_docstring(tree_of(path))
+
+
+@pytest.mark.slow
+def test_modules_have_no_import_cycle_at_run_time():
+    assert cycles({name_of(path): set(imports_of(path)) - {name_of(path)} for path in WRITTEN}) == []
+
+
+@pytest.mark.parametrize(
+    ("graph", "expected"),
+    [
+        ({"a": {"b"}, "b": {"c"}, "c": set()}, []),
+        ({"a": {"b"}, "b": {"a"}, "c": {"a"}}, [("a", "b")]),
+        ({"a": {"b"}, "b": {"c"}, "c": {"a", "d"}, "d": {"e"}, "e": {"d"}}, [("a", "b", "c"), ("d", "e")]),
+        ({"a": {"elsewhere"}}, []),
+    ],
+)
+def test_cycles_are_found_whole(graph, expected):
+    assert cycles(graph) == expected

@@ -1,0 +1,69 @@
+"""In a browser there are no sockets, no threads and no TLS: calls in memory work, and all else says why it does not."""
+
+from pathlib import Path
+
+import pytest
+
+from support.pyodide import run_in_pyodide
+
+pytestmark = pytest.mark.once
+
+GREETER = Path(__file__).parents[2] / "docs" / "examples" / "greeter"
+RUN = "anyio.run(main)"
+
+IN_MEMORY = """
+from orbit_net.testing import ChannelFor
+
+async with ChannelFor([Greeter()]) as channel:
+    await call(GreeterStub(channel))
+"""
+SAID = """\
+unary:            Hello, Ada
+server streaming: ['1: hello, Bob', '2: hello, Bob', '3: hello, Bob']
+client streaming: Hello, Ada and Bob
+both streaming:   Hello, Cyd
+both streaming:   Hello, Dee
+refused:          INVALID_ARGUMENT - nobody has no name
+"""
+
+ELSEWHERE = """
+import orbit_net.sync
+from orbit_net.errors import ConfigurationError
+from orbit_net.net import TlsConfig
+
+async def dial():
+    async with Channel("127.0.0.1:50051") as channel:
+        await GreeterStub(channel).say(Hello(name="Ada"), timeout=5)
+
+async def listen():
+    async with Server([Greeter()]) as server:
+        await server.listen("127.0.0.1:50051")
+
+async def encrypt():
+    Channel("127.0.0.1:50051", tls=TlsConfig())
+
+async def block():
+    with orbit_net.sync.Channel("127.0.0.1:50051"):
+        pass
+
+for attempt in dial, listen, encrypt, block:
+    try:
+        await attempt()
+    except (ConfigurationError, RpcError) as error:
+        print(f"{type(error).__name__}: {error}")
+"""
+REFUSED = """\
+Unavailable: UNAVAILABLE: cannot connect to 127.0.0.1:50051: Python has no sockets in a browser
+ConfigurationError: cannot listen on 127.0.0.1:50051: Python has no sockets in a browser
+ConfigurationError: there is no TLS in this Python, as in a browser: its ssl module is an empty one
+ConfigurationError: no thread can be started for blocking calls: can't start new thread
+"""
+
+
+@pytest.mark.slow
+def test_calls_in_a_browser(tmp_path):
+    """The example makes its four kinds of calls in memory; what needs the system is refused in one clear line."""
+    program = (GREETER / "calls.py").read_text("utf-8")
+    assert RUN in program
+    program = program.replace(RUN, IN_MEMORY + ELSEWHERE)
+    assert run_in_pyodide(program, tmp_path, GREETER / "generated") == SAID + REFUSED

@@ -1,0 +1,113 @@
+"""``orbit-net health``: answers and exit statuses of grpc_health_probe."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from orbit_net import sync
+from orbit_net._tools.cli import health
+from orbit_net.cli import main
+from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
+from orbit_net.testing import virtual_time
+from support.patience import HANG
+from support.settle import stand_still
+
+HEAVY = ["betterproto2", "click", "google", "json", "orbit_net.proto", "orbit_net.server", "pydantic", "rich", "typer"]
+"""What would take a probe more time than it has."""
+PROGRAM = """
+import sys
+from orbit_net.cli import main
+status = main(sys.argv[1:])
+print("loaded:", *sys.modules)
+sys.exit(status)
+"""
+
+
+@pytest.fixture(scope="module")
+def ours():
+    """The target of a server of ours."""
+    registry = HealthRegistry()
+    registry.set("a.Down", ServingStatus.NOT_SERVING)
+    with sync.Server([GrpcHealthService(registry)]) as server:
+        [target] = server.listen("127.0.0.1:0")
+        yield target
+
+
+@pytest.fixture(params=["ours", "grpclib", pytest.param("grpcio", marks=pytest.mark.slow)])
+def target(request, server_of):
+    """The target of a server that serves as a whole, whereas its ``a.Down`` does not."""
+    return request.getfixturevalue("ours") if request.param == "ours" else server_of(request.param)
+
+
+def exit_status(*arguments):
+    """Run ``orbit-net``, and return what the shell would see."""
+    try:
+        return main(arguments)
+    except SystemExit as ending:
+        return ending.code
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "out", "err"),
+    [
+        ([], 0, "status: SERVING\n", ""),
+        (["--service", "a.Down"], 4, "status: NOT_SERVING\n", ""),
+        (["--service", "b.Unknown"], 3, "", "the server knows nothing of the health of 'b.Unknown'"),
+        (["--service", "x" * 300], 3, "", "knows nothing"),
+        (["--nonsense"], 1, "", "unrecognized arguments: --nonsense"),
+        (["--max-time", "soon"], 1, "", "invalid float value: 'soon'"),
+        (["--key", "k"], 1, "", "--key is for TLS"),
+    ],
+    ids=lambda value: "" if isinstance(value, (str, int)) else " ".join(value)[:30],
+)
+def test_the_answer(options, status, out, err, target, capsys):
+    """The exit status tells a script all there is to know."""
+    assert exit_status("health", "--plaintext", target, *options) == status
+    printed = capsys.readouterr()
+    assert printed.out == out
+    assert err in printed.err
+    assert "Traceback" not in printed.err
+
+
+def test_a_watch_ends_with_its_time(target, capsys, monkeypatch):
+    """The exit status is that of the last answer. The time is over when the first has been printed."""
+    watch, show = health._watch, health._print
+
+    async def watch_in_virtual_time(*arguments):
+        async with virtual_time(patience=HANG):
+            return await watch(*arguments)
+
+    def show_slowly(*arguments):
+        stand_still(HANG)
+        return show(*arguments)
+
+    monkeypatch.setattr(health, "_watch", watch_in_virtual_time)
+    monkeypatch.setattr(health, "_print", show_slowly)
+    assert exit_status("health", "--plaintext", target, "--watch", f"--max-time={HANG}", "--service=a.Down") == 4
+    printed = capsys.readouterr()
+    assert printed.out == "status: NOT_SERVING\n"
+    assert "Traceback" not in printed.err
+
+
+def test_nobody_there(capsys):
+    """Exit status 2."""
+    assert main(["health", "--plaintext", "127.0.0.1:1"]) == 2
+    assert "Connection refused" in capsys.readouterr().err
+
+
+def test_json(target, capsys):
+    """One document for each answer."""
+    assert main(["health", "--plaintext", target, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out) == {"service": "", "status": "SERVING"}
+
+
+@pytest.mark.slow
+def test_a_probe_loads_little(target):
+    """It has 0.3 s for everything, Python's start included, and most of them go into loading modules."""
+    command = [sys.executable, "-c", PROGRAM, "health", "--plaintext", target]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    loaded = done.stdout.rpartition("loaded:")[2].split()
+    assert [name for name in loaded if name.partition(".")[0] in HEAVY or name in HEAVY] == []
+    assert len(loaded) < 370

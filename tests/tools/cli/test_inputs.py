@@ -1,0 +1,123 @@
+"""Unusual requests, replies, files and output encodings."""
+
+import io
+import json
+import re
+import sys
+from pathlib import Path
+
+import pytest
+from anyio.from_thread import start_blocking_portal
+from grpclib.const import Cardinality, Handler
+
+import orbit_net.cli
+from orbit_net._tools.cli.encoding import tolerate_any_output
+from orbit_net.cli import main
+from orbit_net.compiler.frontend.wire import delimited
+from orbit_net.server import Server, Service, current_call
+from orbit_net.status import Status
+from support.echo import RawCodec
+
+PROTO = """syntax = "proto3"; package e;
+import "google/protobuf/any.proto"; import "google/protobuf/struct.proto";
+// Größe
+message M { string name = 1; google.protobuf.Struct doc = 2; map<string, string> labels = 3;
+  google.protobuf.Any any = 4; M inner = 5; }
+service E { rpc Echo(M) returns (M); rpc Fail(M) returns (M); rpc Deep(M) returns (M); }
+"""
+
+
+class Replies(Service):
+    async def echo(self, request):
+        return request
+
+    async def fail(self, request):
+        current_call().abort(Status.NOT_FOUND, "first\nforged")
+
+    async def deep(self, request):
+        for _ in range(1_200):
+            request = delimited(4, delimited(1, b"t/e.M") + delimited(2, request))
+        return request
+
+    def __mapping__(self):
+        return {
+            f"/e.E/{method.__name__.title()}": Handler(self._unary_unary(method), Cardinality.UNARY_UNARY, bytes, bytes)
+            for method in (self.echo, self.fail, self.deep)
+        }
+
+
+@pytest.fixture(scope="module")
+def options(tmp_path_factory):
+    """The arguments that select a server of :class:`Replies` and its proto file."""
+    proto = tmp_path_factory.mktemp("protos") / "e.proto"
+    proto.write_text(PROTO, "utf-8")
+    server = Server([Replies()], codec=RawCodec())
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(server):
+        yield [f"-I{proto.parent}", "--proto=e.proto", "--plaintext", *portal.call(server.listen, "127.0.0.1:0")]
+
+
+def redirect(monkeypatch, encoding):
+    """Replace standard output by a stream in ``encoding``, and return its bytes."""
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding, write_through=True))
+    return sys.stdout.buffer
+
+
+@pytest.mark.parametrize("field", ["doc", "labels"])
+@pytest.mark.parametrize("name", ["Person", "https://schema.org/Person", "e.E"])
+def test_a_type_key_outside_an_any_is_an_ordinary_key(field, name, options, capsys):
+    request = {field: {"@type": name}}
+    assert main(["call", *options, "e.E/Echo", "-d", json.dumps(request)]) == 0
+    assert json.loads(capsys.readouterr().out) == request
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        (["e.E/Echo", "-d", '{"any": {"@type": "t/e.E"}}'], "e.E is a service, not a message"),
+        (["e.E/Echo", "-d", '{"any": {"@type": "t/e.Nothing"}}'], "e.Nothing"),
+        (["e.E/Echo", "-d", '{"inner":' * 2_000 + "{}" + "}" * 2_000], "the request"),
+        (["e.E/Echo", "--format=text", "-d", "inner {" * 2_000 + "}" * 2_000], "the request"),
+        (["e.E/Echo", "-d", '{"name": "\udcff"}'], "neither in the locale's encoding nor in UTF-8"),
+        (["e.E/Deep"], "nested more than 100 deep"),
+    ],
+    ids=["service as type", "unknown type", "deep JSON", "deep text", "undecodable", "deep reply"],
+)
+def test_a_bad_request_or_reply_gives_one_line(arguments, error, options, capsys):
+    assert main(["call", *options, *arguments]) in (1, 2)
+    [line] = capsys.readouterr().err.splitlines()
+    assert error in line
+
+
+def test_the_lines_of_a_status_message_are_indented(options, capsys):
+    assert main(["call", *options, "e.E/Fail"]) == 69
+    assert capsys.readouterr().err.endswith("  Message: first\n    forged\n")
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
+def test_a_reply_has_json_escapes_where_the_output_is_not_utf8(encoding, options, monkeypatch):
+    output = redirect(monkeypatch, encoding)
+    assert main(["call", *options, "e.E/Echo", "--json", "-d", '{"name": "Zoë 文 😀 …"}']) == 0
+    assert json.loads(output.getvalue().decode("ascii")) == {"name": "Zoë 文 😀 …"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
+def test_bench_draws_in_any_encoding(encoding, options, monkeypatch):
+    output = redirect(monkeypatch, encoding)
+    assert main(["bench", *options, "e.E/Echo", "-n", "20"]) == 0
+    assert re.search(rb"<= .*#", output.getvalue())
+
+
+def test_each_symbol_of_the_commands_has_an_ascii_stand_in(monkeypatch):
+    output = redirect(monkeypatch, "ascii")
+    tolerate_any_output()
+    sources = "".join(path.read_text("utf-8") for path in Path(orbit_net.cli.__file__).parent.rglob("*.py"))
+    print(*re.findall(r"[^\0-\x7f]", sources), "文")
+    assert re.findall(rb"\\\w+", output.getvalue()) == [rb"\u6587"]
+
+
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-16"])
+def test_describe_reads_a_proto_file_in_another_encoding(encoding, tmp_path, capsys):
+    (tmp_path / "e.proto").write_text(PROTO, encoding)
+    assert main(["describe", f"-I{tmp_path}", "--proto=e.proto", "e.M"]) == 0
+    assert "// Größe" in capsys.readouterr().out

@@ -1,0 +1,75 @@
+"""Where one JSON document ends and the next begins, in text that comes in pieces."""
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_net._tools.cli.json_documents import Document, JsonDocuments
+
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text('a"\\{}[]\n é😀'),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text('k"\\{'), inner),
+    max_leaves=8,
+)
+
+
+def split(*pieces):
+    """Return the documents of a text."""
+    documents = JsonDocuments()
+    found = [document for piece in pieces for document in documents.feed(piece)]
+    return [*found, *documents.feed("", is_last=True)]
+
+
+@pytest.mark.slow
+@given(
+    st.lists(st.tuples(VALUES, st.sampled_from([" ", "\n", "\r\n\t"]), st.sampled_from([None, 1])), max_size=5),
+    st.data(),
+)
+def test_documents_come_back(values, data):
+    """Whatever stands between them, and wherever the pieces are cut; each knows its place."""
+    text = "".join(json.dumps(value, indent=indent, ensure_ascii=False) + blank for value, blank, indent in values)
+    cuts = sorted(data.draw(st.lists(st.integers(0, len(text)), max_size=6)))
+    pieces = [text[begin:end] for begin, end in zip([0, *cuts], [*cuts, len(text)], strict=True)]
+    found = split(*pieces)
+    assert [json.loads(document.text) for document in found] == [value for value, _, _ in values]
+    lines = text.split("\n")
+    for document in found:
+        first = document.text.split("\n")[0]
+        assert lines[document.line - 1][document.column - 1 :].startswith(first)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('{"a": 1}{"b": 2}', [("{", 1), ("{", 9)]),
+        ("[]]{", [("[]", 1), ("]", 3), ("{", 4)]),
+        ('"a', [('"a', 1)]),
+        ("tru", [("tru", 1)]),
+        ("1 2", [("1", 1), ("2", 3)]),
+        ('{"a": "\\', [('{"a": "\\', 1)]),
+        ("", []),
+        (" \n ", []),
+    ],
+)
+def test_what_is_not_json_is_not_lost(text, expected):
+    """It stays in pieces of which a parser can say what is wrong."""
+    found = split(*text)
+    assert [document.column for document in found] == [column for _, column in expected]
+    assert all(document.text.startswith(begin) for document, (begin, _) in zip(found, expected, strict=True))
+
+
+def test_a_document_ends_with_its_last_character():
+    """Nobody has to type more for it to be sent; a number may go on."""
+    documents = JsonDocuments()
+    assert list(documents.feed('{"a": [1')) == []
+    assert list(documents.feed("]}")) == [Document('{"a": [1]}')]
+    assert list(documents.feed("12")) == []
+    assert list(documents.feed("3\n")) == [Document("123", 1, 11)]
+
+
+def test_places():
+    """Line and column count from 1, in the whole text."""
+    assert Document("ab\ncd", 3, 5).place(1) == (3, 6)
+    assert Document("ab\ncd", 3, 5).place(3) == (4, 1)
