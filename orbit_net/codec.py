@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 from orbit_net._rpc.codec.codec import AnyCodec, Codec, MessageCodec, content_type_of
 
 if TYPE_CHECKING:
     from orbit_net._rpc.codec.compilation import source_of
 else:
-    __getattr__, __dir__ = late_names(__name__, {"orbit_net._rpc.codec.compilation": ["source_of"]})
+    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._rpc.codec.compilation": ["source_of"]})
 
 __all__ = ["AnyCodec", "Codec", "MessageCodec", "content_type_of", "source_of"]
 

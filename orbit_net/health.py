@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 from orbit_net._rpc.services.health.grpc_service import GrpcHealthService
 from orbit_net._rpc.services.health.registry import OVERALL, HealthRegistry, ServingStatus
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.health_service import OrbitHealthService
 else:
-    __getattr__, __dir__ = late_names(__name__, {"orbit_net._cluster.node.health_service": ["OrbitHealthService"]})
+    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._cluster.node.health_service": ["OrbitHealthService"]})
 
 __all__ = ["OVERALL", "GrpcHealthService", "HealthRegistry", "OrbitHealthService", "ServingStatus"]
 

@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.mistakes import ConfigurationMistake, ConfigurationMistakes
+    from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
     from orbit_net._cluster.node.orbit_node import OrbitNode
     from orbit_net._cluster.node.sections import (
         DirectorySettings,
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
         TelemetrySettings,
     )
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._cluster.node.config": ["NodeConfig"],
-            "orbit_net._cluster.node.mistakes": ["ConfigurationMistakes", "ConfigurationMistake"],
+            "orbit_net._cluster.node.config_errors": ["ConfigurationMistakes", "ConfigurationMistake"],
             "orbit_net._cluster.node.orbit_node": ["OrbitNode"],
             "orbit_net._cluster.node.sections": [
                 "DirectorySettings",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._base.observe.actors import (
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
         WeightsUpdated,
     )
     from orbit_net._base.observe.directory import NodeChanged, OwnerChanged, SearchEnded, SearchStarted
+    from orbit_net._base.observe.event import Occurrence
     from orbit_net._base.observe.observation import Observation, Observer, observe
-    from orbit_net._base.observe.occurrence import Occurrence
     from orbit_net._base.observe.raft import (
         ApplyLag,
         EntryPhase,
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.transactions import TransactionPhase
 else:
     # A program that observes nothing loads none of this.
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._base.observe.actors": [
@@ -98,7 +98,7 @@ else:
             ],
             "orbit_net._base.observe.directory": ["NodeChanged", "OwnerChanged", "SearchEnded", "SearchStarted"],
             "orbit_net._base.observe.observation": ["Observation", "Observer", "observe"],
-            "orbit_net._base.observe.occurrence": ["Occurrence"],
+            "orbit_net._base.observe.event": ["Occurrence"],
             "orbit_net._base.observe.raft": [
                 "ApplyLag",
                 "EntryPhase",

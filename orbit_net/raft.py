@@ -40,12 +40,12 @@ from orbit_net._cluster.raft.core.messages import (
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
 from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
-from orbit_net._cluster.raft.outcome import Applied
 from orbit_net._cluster.raft.service import RaftService, start_raft_server
 from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
 from orbit_net._cluster.raft.storage.disk import DurableStorage
 from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
 from orbit_net._cluster.raft.transport import RaftTransport, Receiver
+from orbit_net._cluster.raft.waiters import Applied
 
 __all__ = [
     "AppendEntriesRequest",

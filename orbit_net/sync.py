@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.client.call_facts import CallFacts
+    from orbit_net._rpc.client.stub import CallFacts
     from orbit_net._rpc.sync.any_stub import blocking
     from orbit_net._rpc.sync.channel import Channel
     from orbit_net._rpc.sync.client_stream import ClientStream
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from orbit_net._rpc.sync.server import Server
     from orbit_net._rpc.sync.stub import Stub
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._rpc.client.call_facts": ["CallFacts"],
+            "orbit_net._rpc.client.stub": ["CallFacts"],
             "orbit_net._rpc.sync.any_stub": ["blocking"],
             "orbit_net._rpc.sync.channel": ["Channel"],
             "orbit_net._rpc.sync.client_stream": ["ClientStream"],

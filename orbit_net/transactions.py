@@ -1,6 +1,5 @@
 """Distributed transactions: two-phase commit between the actors of several nodes."""
 
-from orbit_net._cluster.transactions.attempts import Attempts, TransactionAttempt
 from orbit_net._cluster.transactions.behaviour import (
     Behaviour,
     ParticipantRegistry,
@@ -16,7 +15,12 @@ from orbit_net._cluster.transactions.convert import (
     TransactionStateConverter,
     TransactionVoteConverter,
 )
-from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
+from orbit_net._cluster.transactions.coordinator import (
+    Attempts,
+    OpenTransaction,
+    TransactionAttempt,
+    TransactionCoordinator,
+)
 from orbit_net._cluster.transactions.core.config import ParticipantConfig, TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.history import Standing
@@ -44,7 +48,6 @@ from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog, SqliteLog
 from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
 from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
 from orbit_net._cluster.transactions.node import TransactionNode
-from orbit_net._cluster.transactions.open_transaction import OpenTransaction
 from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
 from orbit_net._cluster.transactions.service import TransactionService
 from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text

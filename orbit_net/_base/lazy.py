@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
 
-def late_names(
+def lazy_exports(
     package: str, modules: Mapping[str, Iterable[str]]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
     """Return ``__getattr__`` and ``__dir__`` of a package (PEP 562) whose ``modules`` have the names given for each.
@@ -20,7 +20,7 @@ def late_names(
         if TYPE_CHECKING:
             from greeter.colours import Blue
         else:
-            __getattr__, __dir__ = late_names(__name__, {"greeter.colours": ["Blue"]})
+            __getattr__, __dir__ = lazy_exports(__name__, {"greeter.colours": ["Blue"]})
     """
     places = {name: module for module, names in modules.items() for name in names}
     namespace = vars(sys.modules[package])

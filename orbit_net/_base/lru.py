@@ -9,7 +9,7 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 
-class Recent(OrderedDict[Key, Value]):
+class BoundedDict(OrderedDict[Key, Value]):
     """A dictionary of the ``most`` keys that were set last; with one more, the oldest is forgotten."""
 
     def __init__(self, most: int) -> None:

@@ -102,7 +102,7 @@ def shown(value: object, longest: int = 500) -> str:
     return printable(text if len(text) <= longest else f"{text[:longest]}…")
 
 
-def bad(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
+def invalid_argument(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
     """Return the error of a value that is not allowed; of a ``secret`` one it names only the type."""
     text = f"of type {type(value).__name__}" if secret else shown(value, _LONGEST)
     return ConfigurationError(f"{name} is {text}; it must be {allowed}")
@@ -130,7 +130,7 @@ def duration(name: str, value: Any, *, zero: bool = False, endless: bool = False
     if (given >= 0 if zero else given > 0) and (endless or given < math.inf):
         return given
     allowed = f"{'at least' if zero else 'above'} 0 seconds, {_HUMAN}"
-    raise bad(name, value, f"{allowed}{', or None' if optional else ''}")
+    raise invalid_argument(name, value, f"{allowed}{', or None' if optional else ''}")
 
 
 def settle(settings: Any, *names: str, zero: bool = False, endless: bool = False, optional: bool = False) -> None:
@@ -151,14 +151,16 @@ def timeout_of(value: Any, name: str = "timeout") -> float:
     """
     given = _as_float(value)
     if math.isnan(given):
-        raise bad(name, value, f"seconds, {_HUMAN}")
+        raise invalid_argument(name, value, f"seconds, {_HUMAN}")
     return given
 
 
 def remaining(deadline: Any) -> float:
     """Return the seconds up to a deadline of grpclib; it may have passed."""
     if not isinstance(deadline, Deadline):
-        raise bad("deadline", deadline, "a grpclib.metadata.Deadline, such as Deadline.from_timeout(seconds)")
+        raise invalid_argument(
+            "deadline", deadline, "a grpclib.metadata.Deadline, such as Deadline.from_timeout(seconds)"
+        )
     return deadline.time_remaining()
 
 
@@ -169,7 +171,7 @@ def whole(name: str, value: Any, least: int, most: int | None = None, *, optiona
     if value is None and optional:
         return
     allowed = f"an integer of at least {least}" if most is None else f"an integer from {least} to {most}"
-    raise bad(name, value, f"{allowed}{', or None' if optional else ''}")
+    raise invalid_argument(name, value, f"{allowed}{', or None' if optional else ''}")
 
 
 def wholes(settings: Any, *names: str, least: int = 1) -> None:
@@ -185,9 +187,9 @@ def number(name: str, value: Any, least: float, most: float = math.inf, *, above
     if (least < given if above else least <= given) and given <= most and given < math.inf:
         return
     if not above and most < math.inf:
-        raise bad(name, value, f"a number from {least:g} to {most:g}")
+        raise invalid_argument(name, value, f"a number from {least:g} to {most:g}")
     lower = f"above {least:g}" if above else f"of at least {least:g}"
-    raise bad(name, value, f"a number {lower}{'' if most == math.inf else f' and at most {most:g}'}")
+    raise invalid_argument(name, value, f"a number {lower}{'' if most == math.inf else f' and at most {most:g}'}")
 
 
 def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) -> None:
@@ -195,7 +197,7 @@ def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) 
     if not (isinstance(value, kind) or (optional and value is None)):
         # What is passed in place of a class that holds secrets is usually the secret itself.
         secret = getattr(kind, "_holds_secrets", False) and not isinstance(value, (int, type))
-        raise bad(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
+        raise invalid_argument(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
 
 
 def capable(name: str, value: Any, methods: Iterable[str]) -> None:
@@ -203,7 +205,9 @@ def capable(name: str, value: Any, methods: Iterable[str]) -> None:
     lacking = [] if value is None else [method for method in methods if not callable(getattr(value, method, None))]
     # A class has the methods too, but lacks the object that they need.
     if lacking or isinstance(value, type):
-        raise bad(name, value, f"an object with {' and '.join(f'{method}()' for method in methods)}, or None")
+        raise invalid_argument(
+            name, value, f"an object with {' and '.join(f'{method}()' for method in methods)}, or None"
+        )
 
 
 def _a(noun: str) -> str:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def compose(
     given: Any = interceptors
     # A single interceptor may be iterable too, and would be taken for its parts.
     if not isinstance(given, (list, tuple)):
-        raise bad("interceptors", interceptors, "a list or tuple of interceptors")
+        raise invalid_argument("interceptors", interceptors, "a list or tuple of interceptors")
     for interceptor in reversed(interceptors):
         if not callable(interceptor):
             raise ConfigurationError(f"{interceptor!r} is no interceptor: it must be called with (call, next)")
@@ -131,7 +131,7 @@ class Hooks:
             try:
                 hook(status, text)
             except BaseException as error:  # noqa: BLE001 - the reason is above
-                let_through(error)
+                reraise_fatal(error)
                 _log.error("an on_end hook failed", exc_info=True)
         # Nearly every hook knows its call, which would be held by what it holds.
         self.sending, self.receiving, self.ending = [], [], []

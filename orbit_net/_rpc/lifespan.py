@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import anyio
 
 from orbit_net._base.aio.tasks import Openable
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, MutableMapping
@@ -88,7 +88,9 @@ def with_lifespan(application: Application, *lives: Life) -> Application:
 def _check(lives: Iterable[Any]) -> None:
     for life in lives:
         if not (isinstance(life, Openable) or callable(life)):
-            raise bad("what opens with the application", life, "a channel, a server or a node, or what makes one")
+            raise invalid_argument(
+                "what opens with the application", life, "a channel, a server or a node, or what makes one"
+            )
 
 
 @asynccontextmanager

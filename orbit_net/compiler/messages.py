@@ -16,7 +16,7 @@ from .frontend.features import is_closed
 from .frontend.locations import mistake
 from .frontend.tree import Enum, Message
 from .layout import call, collection
-from .marks import MARK, PLAIN_PACKAGE
+from .marker import MARK, PLAIN_PACKAGE
 from .members import field_names, value_names
 from .namespace import Namespace
 from .reserved_names import FIELDS, free_name

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .errors import CompileError, Mistake
-from .marks import PLAIN_PACKAGE, is_generated, sources_of
+from .marker import PLAIN_PACKAGE, is_generated, sources_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

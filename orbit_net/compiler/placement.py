@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from .errors import CompileError
 from .frontend.locations import mistake
-from .marks import PLAIN_PACKAGE
+from .marker import PLAIN_PACKAGE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -6,13 +6,13 @@ Each back end is a module of its own, loaded by who wants it: :mod:`orbit_net.te
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net.telemetry.instruments import Instrument
     from orbit_net.telemetry.metrics import Metrics
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__, {"orbit_net.telemetry.instruments": ["Instrument"], "orbit_net.telemetry.metrics": ["Metrics"]}
     )
 

@@ -14,7 +14,7 @@ from orbit_net.telemetry.instruments import counter, gauge, histogram
 if TYPE_CHECKING:
     from orbit_net.observe import Occurrence
     from orbit_net.telemetry.call_names import CallNames
-    from orbit_net.telemetry.tallies import Tallies
+    from orbit_net.telemetry.registry import Tallies
 
 __all__ = ["INSTRUMENTS", "KINDS", "count_balancing"]
 

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.histogram import LATENCIES, SIZES, Histogram
 from orbit_net.status import Status
-from orbit_net.telemetry.cells import COUNTING, Cells
 from orbit_net.telemetry.instruments import counter, histogram
+from orbit_net.telemetry.registry import COUNTING, Cells
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from orbit_net._base.observe.call_record import AttemptRecord, CallRecord
     from orbit_net.telemetry.call_names import CallNames
-    from orbit_net.telemetry.cells import Family, Labels
     from orbit_net.telemetry.instruments import Instrument
+    from orbit_net.telemetry.registry import Family, Labels
 
 __all__ = ["ATTEMPT", "ATTEMPTS", "CALL", "CALLS", "INSTRUMENTS", "SERVICE", "CallMetrics"]
 

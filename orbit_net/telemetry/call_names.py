@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.telemetry.cells import OTHER
+from orbit_net.telemetry.registry import OTHER
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net.telemetry.cells import Labels
+    from orbit_net.telemetry.registry import Labels
 
 __all__ = ["CallNames"]
 

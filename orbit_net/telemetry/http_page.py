@@ -9,7 +9,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.tasks import Openable, TaskOwner
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.server.acceptor import Acceptor
 from orbit_net._rpc.transport.loss import LOST
 from orbit_net._rpc.transport.socket import close_stream
@@ -112,7 +112,7 @@ class HttpPage(Openable):
                 parts.append(part)
                 await anyio.lowlevel.checkpoint()
         except BaseException as error:  # noqa: BLE001 - a user's own parts may raise anything
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("making the page %s failed", self._path)
             return None
         return b"".join(parts)

@@ -11,7 +11,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
 from orbit_net.telemetry.call_metrics import ATTEMPT, ATTEMPTS, CALL, CALLS, SERVICE
 from orbit_net.telemetry.call_names import CallNames
-from orbit_net.telemetry.cells import Cells
+from orbit_net.telemetry.registry import Cells
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     from orbit_net._base.observe.call_record import AttemptRecord, CallRecord
     from orbit_net._base.observe.observation import CallObservation
-    from orbit_net.telemetry.cells import Labels
     from orbit_net.telemetry.instruments import Instrument
+    from orbit_net.telemetry.registry import Labels
 
 __all__ = ["Measurements"]
 

@@ -20,15 +20,15 @@ from orbit_net.telemetry import (
 )
 from orbit_net.telemetry.call_metrics import CallMetrics
 from orbit_net.telemetry.call_names import CallNames
-from orbit_net.telemetry.tallies import Tallies
+from orbit_net.telemetry.registry import Tallies
 from orbit_net.telemetry.transaction_metrics import TransactionMetrics
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from orbit_net._base.observe.observation import CallObservation, Observation
-    from orbit_net.telemetry.cells import Family
     from orbit_net.telemetry.instruments import Instrument
+    from orbit_net.telemetry.registry import Family
 
 __all__ = ["INSTRUMENTS", "Metrics"]
 

@@ -17,8 +17,8 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
-    from orbit_net.telemetry.cells import Labels
     from orbit_net.telemetry.instruments import Instrument
+    from orbit_net.telemetry.registry import Labels
 
 __all__ = ["MultiprocessExporter"]
 

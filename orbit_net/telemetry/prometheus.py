@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
     from prometheus_client.metrics_core import Metric
 
-    from orbit_net.telemetry.cells import Readings
     from orbit_net.telemetry.instruments import Instrument
+    from orbit_net.telemetry.registry import Readings
 
 __all__ = ["MetricsCollector", "MetricsServer", "MultiprocessExporter", "metrics_server", "worker_metrics"]
 

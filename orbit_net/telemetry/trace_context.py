@@ -19,7 +19,7 @@ from opentelemetry.trace import (
     set_span_in_context,
 )
 
-from orbit_net._rpc.client.added_fields import sendable
+from orbit_net._rpc.client.call_stats import sendable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -9,7 +9,7 @@ from orbit_net.telemetry.instruments import gauge, histogram
 
 if TYPE_CHECKING:
     from orbit_net.observe import TransactionPhase
-    from orbit_net.telemetry.tallies import Tallies
+    from orbit_net.telemetry.registry import Tallies
 
 __all__ = ["INSTRUMENTS", "TransactionMetrics"]
 

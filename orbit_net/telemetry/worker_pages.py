@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._rpc.transport.loss import LOST
 from orbit_net._rpc.transport.socket import close_stream
 from orbit_net.errors import ConnectError
@@ -42,7 +42,7 @@ async def read_pages(folder: str | os.PathLike[str]) -> dict[str, str]:
 
     rows = _found_in(folder)
     if rows:
-        await together(read, rows)
+        await gather(read, rows)
     return pages
 
 

@@ -5,7 +5,7 @@ Each name is loaded when it is asked for: pytest loads this package for its fixt
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net.testing.channel import ChannelFor
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from orbit_net.testing.faulty import Break, End, Fault, FaultyStream, Pause
     from orbit_net.testing.memory import MemoryConnector, MemoryNetwork, memory_pair
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net.testing.channel": ["ChannelFor"],

@@ -14,7 +14,7 @@ from rich.live import Live
 from rich.rule import Rule
 from rich.text import Text
 
-from orbit_net._tools.cli.cluster import Census, Screen
+from orbit_net._tools.cli.cluster import NodeList, Screen
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
@@ -37,7 +37,7 @@ class Narrator:
     """Prints lines that stay. At a terminal there is the live view below them; elsewhere, tables between them."""
 
     def __init__(self, targets: Sequence[str], command: str) -> None:
-        self._census = Census(targets, anyio.current_time())
+        self._census = NodeList(targets, anyio.current_time())
         self._watch = ClusterWatch(self._census, new_channel, interval=0.5, patience=1.0)
         self._console = Console(highlight=False)
         self._command = command

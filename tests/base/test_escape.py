@@ -6,7 +6,7 @@ import unicodedata
 import pytest
 
 from orbit_net._base.log.escape import printable
-from orbit_net._base.validation import bad, shown
+from orbit_net._base.validation import invalid_argument, shown
 from orbit_net.errors import ConnectionLost, InvocationFailed, OrbitError, OrbitTimeout, RpcError
 from orbit_net.status import Status
 
@@ -71,7 +71,7 @@ def test_doing_it_twice():
         OrbitTimeout(EVIL),
         OrbitError.configuration(EVIL),
         OrbitError(EVIL, EVIL),
-        bad("limit", EVIL, "one"),
+        invalid_argument("limit", EVIL, "one"),
     ],
     ids=lambda error: type(error).__name__,
 )

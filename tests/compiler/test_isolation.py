@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.cli import main
 from orbit_net.compiler import CompileError, differences, generate, write
-from orbit_net.compiler.marks import MARK
+from orbit_net.compiler.marker import MARK
 
 PROTO = 'syntax = "proto3"; package a; message M { string x = 1; } service S { rpc Get(M) returns (M); }'
 TRAPS = ("betterproto2_compiler", "google", "grpc", "grpc_tools", "jinja2", "json", "ruff", "typing_extensions")

@@ -724,7 +724,7 @@ async def test_on_a_pool(relay):
 @pytest.mark.parametrize("refused", [False, True])
 async def test_answer_before_the_end_of_the_requests(relay, kind, refused, count_tasks, monkeypatch):
     """A client-streaming call ends with its response whatever its iterator does, and the iterator is closed."""
-    monkeypatch.setattr("orbit_net._rpc.client.request_sender._GRACE", HANG)
+    monkeypatch.setattr("orbit_net._rpc.client.call._GRACE", HANG)
     closed = []
 
     class Relay(service(relay)):

@@ -1,7 +1,7 @@
 """What holds for a :class:`orbit_net._rpc.http2.Connection` at any time, whatever it has been through."""
 
 from orbit_net._rpc.http2.events import ConnectionFailed
-from orbit_net._rpc.http2.grammar import Phase
+from orbit_net._rpc.http2.stream import Phase
 from support import rawframes as raw
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import anyio
 
-from orbit_net._rpc.server import restarts
+from orbit_net._rpc.server import supervisor as restarts
 from orbit_net.server import Server, serve_workers
 from support.echo import Echo, RawCodec
 

@@ -9,7 +9,7 @@ import pytest
 
 from orbit_net._base.log.rate_limit import OUTAGE
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role
-from orbit_net._cluster.raft.leader_notice import LeaderNotice
+from orbit_net._cluster.raft.notifications import LeaderNotice
 from orbit_net._cluster.raft.peer import RaftPeer
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings

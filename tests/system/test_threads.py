@@ -13,7 +13,7 @@ import pytest
 from orbit_net.message import Message
 from orbit_net.observe import observe
 from orbit_net.telemetry.metrics import INSTRUMENTS, Metrics
-from orbit_net.telemetry.tallies import Tallies
+from orbit_net.telemetry.registry import Tallies
 from support.blocking import serving
 from support.echo import running
 

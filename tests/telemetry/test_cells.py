@@ -1,8 +1,8 @@
 """Where numbers are kept, and how much that may become."""
 
 from orbit_net._base.observe.histogram import LATENCIES, SIZES, Histogram
-from orbit_net.telemetry.cells import Cells
 from orbit_net.telemetry.instruments import counter, gauge, histogram
+from orbit_net.telemetry.registry import Cells
 
 
 def test_a_bucket_has_its_upper_end():

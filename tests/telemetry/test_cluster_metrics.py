@@ -9,7 +9,7 @@ from orbit_net.errors import InvocationFailed, TransactionAborted
 from orbit_net.model import AddressableReference, StringKey
 from orbit_net.observe import TransactionPhase
 from orbit_net.telemetry import Metrics
-from orbit_net.telemetry.tallies import Tallies
+from orbit_net.telemetry.registry import Tallies
 from orbit_net.telemetry.transaction_metrics import INSTRUMENTS, TransactionMetrics
 from support.cluster import cluster, owned_by
 from support.counted import counted

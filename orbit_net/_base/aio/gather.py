@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
 
 
-async def together(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
+async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
     """Run ``task(*row)`` for every row at once, the first in this task, and return when all have ended.
 
     What one raises cancels the others, and comes out as itself: not in a group, and not past this task to the event

@@ -82,7 +82,7 @@ class _End:
             self._all.discard(self)
 
 
-class Whole:
+class RootResource:
     """What a user opens at once; ``kind`` names it: "a node"."""
 
     __slots__ = ("_forsaken", "kind")
@@ -104,14 +104,14 @@ class Whole:
                 warnings.warn(f"{self.kind} was not closed before the event loop ended", ResourceWarning, stacklevel=2)
 
 
-_BLOCK: Final = Whole("a block")
-_whole: ContextVar[Whole | None] = ContextVar("whole", default=None)
+_BLOCK: Final = RootResource("a block")
+_whole: ContextVar[RootResource | None] = ContextVar("whole", default=None)
 """What is being opened now; None outside of that."""
 
 
-def whole_of(kind: str) -> Whole:
+def whole_of(kind: str) -> RootResource:
     """Return what an object of this kind is opened as a part of; itself, if nothing else is being opened."""
-    return _whole.get() or Whole(kind)
+    return _whole.get() or RootResource(kind)
 
 
 @contextmanager

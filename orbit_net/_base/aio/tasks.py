@@ -10,13 +10,13 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import block_of_this_task, home
 from orbit_net._base.aio.lifecycle import Openable, begin_anew, entered_twice, opened_elsewhere, whole_of
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
     from orbit_net._base.aio.backend import Block, Home
-    from orbit_net._base.aio.lifecycle import Whole
+    from orbit_net._base.aio.lifecycle import RootResource
 
 __all__ = [
     "Openable",
@@ -68,7 +68,7 @@ class TaskOwner(Openable):
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._home: Home | None = None
-        self._whole: Whole | None = None
+        self._whole: RootResource | None = None
         self._block: Block | None = None
         self._opened = self._running = self._stopping = self._cut = False
         self._escaped: BaseException | None = None
@@ -201,7 +201,7 @@ class TaskOwner(Openable):
         """See to what a task has raised; raises the cancellation that is asked of it."""
         cancelled = anyio.get_cancelled_exc_class()
         try:
-            let_through(error)
+            reraise_fatal(error)
         except cancelled:
             raise
         except BaseException as outside:  # noqa: BLE001 - it leaves the user's block

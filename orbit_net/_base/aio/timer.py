@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 
-class Alarm:
+class Timer:
     """Calls ``act`` when ``due()`` says, in the event loop's seconds. None of them may block."""
 
     def __init__(self, due: Callable[[], float | None], act: Callable[[], None]) -> None:
@@ -49,7 +49,7 @@ class Alarm:
             self._until = -math.inf
 
 
-class PeriodicAlarm(Alarm):
+class PeriodicAlarm(Timer):
     """Calls each of ``periods()``, which says what and every how many seconds, with the time when it is due."""
 
     def __init__(self, periods: Callable[[], Mapping[Callable[[float], None], float]]) -> None:

@@ -60,7 +60,7 @@ def escaping(error: BaseException) -> BaseException | None:
     return None
 
 
-def let_through(error: BaseException) -> None:
+def reraise_fatal(error: BaseException) -> None:
     """Raise what of ``error`` is :func:`escaping`; return when there is no such thing.
 
     No frame keeps the exception in a local afterwards: the two would hold each other until a full collection.
@@ -120,4 +120,4 @@ async def close_iterator(iterator: object, whose: str) -> None:
     except BaseException as error:  # noqa: BLE001 - the reason is above
         if not is_silent(error):
             _log.error("closing %s failed", whose, exc_info=True)
-        let_through(error)
+        reraise_fatal(error)

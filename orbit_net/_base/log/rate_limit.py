@@ -21,7 +21,7 @@ _REMEMBERED: Final = 1_024
 """Peers of which it is known when the log was told of them last."""
 
 
-class LogGate:
+class LogRateLimiter:
     """Lets through one line in ``interval`` seconds, and counts what comes between. Pure.
 
     The first one waits until it has gone on for ``patience`` seconds: what is over by then was nothing.
@@ -63,8 +63,9 @@ class LogGate:
         return f"<LogGate every {self._interval:g} s, {self._untold} untold>"
 
 
-class LogGates:
-    """A :class:`LogGate` for each of many peers: for those that were heard of last, so that strangers fill no memory.
+class KeyedLogRateLimiter:
+    """A :class:`LogRateLimiter` for each of many peers: for those that were heard of last, so that strangers fill no
+    memory.
 
     It is true while it knows of a failure. Pure.
     """
@@ -73,19 +74,19 @@ class LogGates:
 
     def __init__(self, interval: float = OUTAGE) -> None:
         self._interval = interval
-        self._gates: dict[Hashable, LogGate] = {}
+        self._gates: dict[Hashable, LogRateLimiter] = {}
 
     def count(self, peer: Hashable, now: float) -> int:
-        """Do what :meth:`LogGate.count` does, for a peer."""
+        """Do what :meth:`LogRateLimiter.count` does, for a peer."""
         return self._of(peer).count(now)
 
     def level(self, peer: Hashable, now: float, level: int = logging.WARNING) -> int:
-        """Do what :meth:`LogGate.level` does, for a peer."""
+        """Do what :meth:`LogRateLimiter.level` does, for a peer."""
         return self._of(peer).level(now, level)
 
-    def _of(self, peer: Hashable) -> LogGate:
+    def _of(self, peer: Hashable) -> LogRateLimiter:
         known = self._gates.pop(peer, None)  # and put back as the newest
-        gate = self._gates[peer] = LogGate(self._interval) if known is None else known
+        gate = self._gates[peer] = LogRateLimiter(self._interval) if known is None else known
         if len(self._gates) > _REMEMBERED:
             del self._gates[next(iter(self._gates))]
         return gate

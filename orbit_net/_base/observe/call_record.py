@@ -11,8 +11,8 @@ import logging
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from orbit_net._base.aio.user_errors import let_through
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import MutableSequence, Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.observe")
-_failing: Final[dict[type[Any], LogGate]] = {}
+_failing: Final[dict[type[Any], LogRateLimiter]] = {}
 
 
 class AttemptRecord(Protocol):
@@ -124,9 +124,9 @@ class CallObserver:
         """The call is over."""
 
 
-def log_failure(gate: LogGate, observer: object, what: str, error: BaseException) -> None:
+def log_failure(gate: LogRateLimiter, observer: object, what: str, error: BaseException) -> None:
     """Log what an observer has raised on ``what``, if ``gate`` is open; raise what has to pass."""
-    let_through(error)
+    reraise_fatal(error)
     failures = gate.count(monotonic())
     if failures:
         text = "the observer %r failed on %s; times since this was last said: %d"
@@ -135,7 +135,7 @@ def log_failure(gate: LogGate, observer: object, what: str, error: BaseException
 
 def failed(observer: object, error: BaseException) -> None:
     """Log what an observer has raised, now and then; raise what :mod:`orbit_net._base.aio.user_errors` lets through."""
-    log_failure(_failing.setdefault(type(observer), LogGate(OUTAGE)), observer, "a call", error)
+    log_failure(_failing.setdefault(type(observer), LogRateLimiter(OUTAGE)), observer, "a call", error)
 
 
 def fatal(observer: object, error: BaseException) -> BaseException | None:

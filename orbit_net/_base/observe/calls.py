@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
-from orbit_net._base.observe.occurrence import Occurrence, event
+from orbit_net._base.observe.event import Occurrence, event
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:

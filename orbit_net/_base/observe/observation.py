@@ -7,12 +7,12 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from orbit_net._base.fork import fork_safe_lock
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.call_record import log_failure
-from orbit_net._base.observe.occurrence import Occurrence
+from orbit_net._base.observe.event import Occurrence
 from orbit_net._base.observe.topics import Topics, observed
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,10 +53,10 @@ def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
     """
     given: tuple[Any, ...] = (observer, *kinds)
     if not callable(given[0]) or iscoroutinefunction(observer):
-        raise bad("observer", observer, "a function that is called with an event, and not awaited")
+        raise invalid_argument("observer", observer, "a function that is called with an event, and not awaited")
     for kind in given[1:]:
         if not (isinstance(kind, type) and issubclass(kind, Occurrence)):
-            raise bad("a kind", kind, "a class of events, such as orbit_net.observe.CallEnded")
+            raise invalid_argument("a kind", kind, "a class of events, such as orbit_net.observe.CallEnded")
     observation = Observation(observer, kinds or (Occurrence,))
     with _changing:
         _open.append(observation)
@@ -102,7 +102,7 @@ class Observation:
         self.kinds = kinds
         self.observer = observer
         self.closed = False
-        self._failing = LogGate(OUTAGE)
+        self._failing = LogRateLimiter(OUTAGE)
 
     @property
     def topics(self) -> frozenset[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import ClassVar, Final
 
-from orbit_net._base.observe.occurrence import Occurrence, event
+from orbit_net._base.observe.event import Occurrence, event
 from orbit_net._base.public import set_module
 
 proposal_numbers: Final = count(1)

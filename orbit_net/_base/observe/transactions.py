@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from orbit_net._base.observe.occurrence import Occurrence, event
+from orbit_net._base.observe.event import Occurrence, event
 from orbit_net._base.public import set_module
 
 

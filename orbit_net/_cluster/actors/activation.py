@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import LoneSignal, home
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import WaitChain, calling
 from orbit_net._cluster.actors.failure import failure_of, refusal
+from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.mailbox import Mailbox
-from orbit_net._cluster.actors.question import Received, dropped
 from orbit_net._cluster.actors.reply_to import DEADLOCK, LOST, PLATFORM
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
@@ -190,7 +190,7 @@ class Activation:
     async def run(self, release: Callable[[AddressableReference], Awaitable[None]]) -> None:
         """Activate, run turns until closed, deactivate, and let go of the actor's place.
 
-        Raises only what goes through :func:`~orbit_net._base.aio.user_errors.let_through`: then the node stops.
+        Raises only what goes through :func:`~orbit_net._base.aio.user_errors.reraise_fatal`: then the node stops.
         """
         try:
             with self._life:
@@ -211,7 +211,7 @@ class Activation:
     def _tell(self, *, begins: bool) -> None:
         """Tell observers that the actor lives, and then that it is gone."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_report import tell_life  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import tell_life  # noqa: PLC0415 - few observe
 
             self._told = begins
             tell_life(self.reference, begins=begins)
@@ -242,7 +242,7 @@ class Activation:
                     self._mailbox.empty(self._cut)
                     return False
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
-            let_through(error)
+            reraise_fatal(error)
             _log.error("activating %s failed", self.reference, exc_info=True)
             # Who comes from now on waits for the next life, which tries the activation anew. Those who are here are
             # told why there was none: to keep them would be to fail for them again and again.
@@ -296,7 +296,7 @@ class Activation:
             try:
                 await step()
             except BaseException as error:  # noqa: BLE001 - as above
-                let_through(error)
+                reraise_fatal(error)
                 _log.error("%s of %s failed", name, self.reference, exc_info=True)
         if scope.cancelled_caught:
             text = "%s of %s timed out after %g s (actors.deactivation)"
@@ -341,7 +341,7 @@ class Activation:
         report: InvocationReport | None = None
         audience = observed.actors
         if audience is not None:
-            from orbit_net._cluster.actors.actor_report import InvocationReport  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import InvocationReport  # noqa: PLC0415 - few observe
 
             report = InvocationReport(audience, "server", turn.invocation)
         try:
@@ -368,7 +368,7 @@ class Activation:
         except InvocationFailed as error:
             return refusal(error.reason, _platform_of(error))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
-            let_through(error)
+            reraise_fatal(error)
             _log.error("%s.%s failed", self.reference, method, exc_info=True)
             if returned:
                 return refusal(f"the value of {method} cannot be written as JSON: {_json_text(error)}")

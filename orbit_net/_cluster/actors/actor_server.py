@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
+from collections import OrderedDict, deque
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -18,9 +19,8 @@ from orbit_net._cluster.actors.activation import Activation, Phase
 from orbit_net._cluster.actors.actor_type import ActorType
 from orbit_net._cluster.actors.chain import comes_back, free
 from orbit_net._cluster.actors.failure import refusal
-from orbit_net._cluster.actors.guests import Guests
+from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.mailbox import Turn
-from orbit_net._cluster.actors.question import Received
 from orbit_net._cluster.actors.reply_to import LOST
 from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net.errors import ConfigurationError
@@ -33,8 +33,66 @@ if TYPE_CHECKING:
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
 
-
 _log: Final = logging.getLogger("orbit_net.messaging")
+
+
+_SEEN: Final = 16
+"""Actors that are looked at for one that is quiet: enough to find one, and no more work however many there are."""
+
+_SPARE: Final = 8
+"""When less than this part of a node's actors is free, the clients' quiet ones make room for everybody's."""
+
+
+class ActivationQuota:
+    """Counts them by client. Nobody may fill a node by calling one actor after the other.
+
+    A client may have as many as there is room for others beside them. From then on its quiet ones go for its new ones,
+    and with twice as many as there is room for it gets none. ``has_room`` says whether the node may have another one
+    beside so many. What nodes ask for themselves is not counted.
+    """
+
+    def __init__(self, has_room: Callable[[int], bool]) -> None:
+        self._has_room = has_room
+        self._of: dict[str, OrderedDict[Activation, None]] = {}
+
+    def admit(self, client: str | None, active: int) -> bool:
+        """Whether an actor may be activated for a client, or a node (None), beside the ``active`` ones."""
+        mine = self._of.get(client) if client is not None else None
+        if mine is not None and not self._has_room(active + len(mine)):
+            _dismiss(mine)
+            return self._has_room(active + len(mine) // 2)
+        if self._of and not self._has_room(active + active // _SPARE):
+            _dismiss(max(self._of.values(), key=len))
+        return True
+
+    def enter(self, client: str, activation: Activation) -> None:
+        """Count an actor that was activated for a client."""
+        self._of.setdefault(client, OrderedDict())[activation] = None
+
+    def leave(self, client: str, activation: Activation) -> None:
+        """Count one less."""
+        mine = self._of[client]
+        del mine[activation]
+        if not mine:
+            del self._of[client]
+
+    def count(self, client: str) -> int:
+        """Return how many actors live because of a client."""
+        return len(self._of.get(client, ()))
+
+    def __repr__(self) -> str:
+        return f"<Guests: {sum(map(len, self._of.values()))} actors of {len(self._of)} clients>"
+
+
+def _dismiss(guests: OrderedDict[Activation, None]) -> None:
+    """Deactivate the one of the oldest few that was not called for longest, if one of them is quiet."""
+    seen = list(islice(guests, _SEEN))
+    for activation in seen:
+        guests.move_to_end(activation)  # others are looked at next time
+    quiet = [(activation.quiet_since, index) for index, activation in enumerate(seen) if activation.is_quiet]
+    if quiet:
+        seen[min(quiet)[1]].close()
+
 
 _PART: Final = 2_048
 """Actors that are looked at in one turn of the event loop, to see whether they are idle: 0.1 ms."""
@@ -75,7 +133,7 @@ class ActorServer(Openable):
         self._leaving = Signal()
         self._all_leave = False
         self._may_have = has_room
-        self._guests = Guests(self._has_room)
+        self._guests = ActivationQuota(self._has_room)
 
     def register(
         self,
@@ -322,6 +380,6 @@ async def _nothing(reference: AddressableReference) -> None:
 def _refuse(invocation: Invocation, reply_to: ReplyTo, answer: Failure | InvocationFailure) -> None:
     reply_to.answer(answer)
     if observed.actors is not None:
-        from orbit_net._cluster.actors.actor_report import tell_refusal  # noqa: PLC0415 - few observe
+        from orbit_net._cluster.actors.actor_stats import tell_refusal  # noqa: PLC0415 - few observe
 
         tell_refusal(invocation, answer)

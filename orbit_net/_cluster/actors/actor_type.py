@@ -3,21 +3,151 @@
 from __future__ import annotations
 
 import inspect
+from contextlib import suppress
+from dataclasses import replace
+from inspect import Parameter
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.actors.envelope import unwrap
-from orbit_net._cluster.actors.method_parameters import MethodParameters
+from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.errors import ConfigurationError, InvocationFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from orbit_net.model import AddressableReference, Invocation
 
-
 Function = TypeVar("Function", bound="Callable[..., Any]")
+
+
+_KEPT: Final = "__orbit_parameters__"
+
+_NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_PLACED: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+
+
+class MethodParameters:
+    """An ``async def`` of an actor's class; its ``signature`` has self."""
+
+    __slots__ = ("_known", "_least", "_most", "_needed", "function", "signature")
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.signature = inspect.signature(function)
+        self.function = function
+        parameters = list(self.signature.parameters.values())[1:]
+        placed = [one for one in parameters if one.kind in _PLACED]
+        named = [one for one in parameters if one.kind in _NAMED]
+        kinds = {one.kind for one in self.signature.parameters.values()}
+        self._least = sum(one.default is one.empty for one in placed)
+        self._most = inf if Parameter.VAR_POSITIONAL in kinds else len(placed)
+        if any(one.kind is Parameter.KEYWORD_ONLY and one.default is one.empty for one in parameters):
+            self._most = -1  # nothing fits by position alone
+        self._needed = {one.name for one in (*placed, *named) if one.default is one.empty}
+        self._known = {one.name for one in named}
+
+    @classmethod
+    def of(cls, function: Any) -> MethodParameters | None:
+        """Return that of a function, which keeps it; None for what is no ``async def``."""
+        # The function itself: a table would keep the classes of all that it has seen. A decorator copies what a
+        # function has to the one that it makes of it, so whose it is has to be looked at.
+        kept: MethodParameters | None = getattr(function, _KEPT, None)
+        if kept is not None and kept.function is function:
+            return kept
+        if not inspect.iscoroutinefunction(function):
+            return None
+        made = cls(function)
+        with suppress(AttributeError, TypeError):  # an object that is called like a function, and takes no attributes
+            setattr(function, _KEPT, made)
+        return made
+
+    def has(self, named: Mapping[str, Any]) -> bool:
+        """Whether arguments by name are all that a call needs, each for a parameter of its name."""
+        return self._needed <= named.keys() <= self._known
+
+    def check(self, positional: Collection[Any], named: Mapping[str, Any]) -> None:
+        """Raise :class:`TypeError` for arguments that do not fit; those of a call are all of one kind."""
+        if named:
+            if self.has(named):
+                return
+        elif self._least <= len(positional) <= self._most:
+            return
+        # It may still fit, by ``**named`` for instance. Otherwise this knows what is wrong.
+        self.signature.bind(None, *positional, **named)
+
+    def __repr__(self) -> str:
+        return f"<MethodParameters of {self.function.__qualname__}{self.signature}>"
+
+
+_WRAPPED: Final = {"value", "type_name"}
+
+
+def unwrap(given: Any) -> Any:
+    """Return the values of a list in which each is ``{"value": …, "type_name": "dynamic"}``.
+
+    Anything that is not of this very shape stays: what is wrong with it, its actor says.
+    """
+    wrapped = isinstance(given, list) and all(map(_is_wrapped, given))
+    return [one["value"] for one in given] if wrapped else given
+
+
+def _is_wrapped(argument: Any) -> bool:
+    return isinstance(argument, dict) and argument.keys() == _WRAPPED and argument["type_name"] == "dynamic"
+
+
+def in_order(invocation: Invocation) -> Invocation:
+    """Return the invocation with its arguments in an array, in the order of the method's parameters.
+
+    Raises :class:`ConfigurationError` where that order is not known, or JSON has no form for a default that is needed.
+    """
+    if not invocation.arguments.startswith("{"):
+        return invocation
+    named = read_json(invocation.arguments)
+    try:
+        return replace(invocation, arguments=write_json(_ordered(invocation, named) if named else []))
+    except (TypeError, ValueError) as error:
+        what = f"{invocation.reference}.{invocation.method}"
+        raise ConfigurationError(f"the arguments of {what} cannot be put in order: {error}") from error
+
+
+def _ordered(invocation: Invocation, named: dict[str, Any]) -> list[Any]:
+    signature = invocation.signature
+    if signature is None:
+        raise ConfigurationError(
+            f"the node of {invocation.reference} takes no named arguments, and the order of those of "
+            f"{invocation.method} is not known; pass them by position, or use a proxy of the class"
+        )
+    bound = signature.bind(None, **named)
+    given = [name for name in signature.parameters if name in bound.arguments]
+    if signature.parameters[given[-1]].kind is inspect.Parameter.VAR_KEYWORD:
+        raise ConfigurationError(
+            f"the node of {invocation.reference} takes no named arguments, and those of {invocation.method} that have "
+            "no parameter have no order"
+        )
+    bound.apply_defaults()
+    # Defaults stand only where a gap would be. Behind the last argument that was given they are left to the node that
+    # runs the method, whose class may be a newer one.
+    names = [name for name, one in signature.parameters.items() if one.kind is not inspect.Parameter.VAR_POSITIONAL]
+    return [bound.arguments[name] for name in names[1 : names.index(given[-1]) + 1]]
+
+
+def unwrapped(invocation: Invocation) -> Invocation:
+    """Return the invocation with plain arguments where :func:`unwrap` finds others.
+
+    For what is sent on, or given to a user's function; an actor's arguments are unwrapped when they are read.
+    """
+    # A look at the text, which is cheap: only the few that may be wrapped are parsed once more.
+    if '"dynamic"' not in invocation.arguments:
+        return invocation
+    try:
+        given = read_json(invocation.arguments)
+    except ValueError:
+        return invocation
+    values = unwrap(given)
+    if values is given:
+        return invocation
+    return replace(invocation, arguments=write_json(values), wrapped=False)
+
 
 _MARK: Final = "__orbit_idempotent__"
 _HOOKS: Final = frozenset({"on_activate", "on_deactivate"})

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.chain import free
-from orbit_net._rpc.client.interception import contained
+from orbit_net._rpc.client.interceptors import contained
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
@@ -65,7 +65,7 @@ async def announce(
 
     others = directory.others()
     if others:
-        await together(tell, [(other,) for other in others])
+        await gather(tell, [(other,) for other in others])
 
 
 def announcement(metadata: Metadata) -> tuple[NodeId, NodeStatus] | None:

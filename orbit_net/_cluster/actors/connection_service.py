@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, whole
-from orbit_net._cluster.actors.arguments import unwrapped
-from orbit_net._cluster.actors.budget import MOST_UNANSWERED, Budget
+from orbit_net._cluster.actors.actor_type import unwrapped
 from orbit_net._cluster.actors.failure import failure_of, refusal
-from orbit_net._cluster.actors.introduction import DRAINED, INTRODUCES
+from orbit_net._cluster.actors.handshake import DRAINED, INTRODUCES
+from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._cluster.actors.session import Session
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import (
@@ -31,7 +31,7 @@ from orbit_net.proto.orbit.shared.services import ConnectionServiceBase
 from orbit_net.security import ClusterSecurity, MemberGate
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.question import Received
+    from orbit_net._cluster.actors.inbound_request import Received
     from orbit_net._cluster.actors.session import Receive
     from orbit_net._cluster.actors.wire_message import WireMessage
     from orbit_net.model import NodeId
@@ -153,7 +153,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         except InvocationFailed as error:
             received.answer(refusal(error.reason))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
-            let_through(error)
+            reraise_fatal(error)
             _log.error("the invocation of %s failed", invocation.method, exc_info=True)
             received.answer(failure_of("the invocation", error))
 

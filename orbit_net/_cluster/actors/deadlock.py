@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import DEADLOCK
@@ -128,7 +128,7 @@ class DeadlockDetector:
             and info.capabilities.addressable_types
         ]
         if peers:
-            await together(collect, peers)
+            await gather(collect, peers)
         current = self._local_waits()
         waits = [edge for edge in ages if edge in current or edge[0] not in self._activations]
         local = self._local_queued(current)

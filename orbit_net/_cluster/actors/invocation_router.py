@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.chain import chain_of
+from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.link import Link
-from orbit_net._cluster.actors.owner_search import OwnerSearch
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
 from orbit_net._cluster.actors.route import MAX_DELIVERIES
 from orbit_net.errors import LeaseExpired, OrbitError
@@ -31,8 +31,36 @@ if TYPE_CHECKING:
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, Invocation, NodeId, Target
 
-
 _log: Final = logging.getLogger("orbit_net.messaging")
+
+
+class OwnerSearch:
+    """Keeps them in the order in which they came, with the deliveries that each has behind it.
+
+    ``declined`` are the nodes that have sent the first one on.
+    """
+
+    __slots__ = ("declined", "waiting")
+
+    def __init__(self, declined: tuple[NodeId, ...]) -> None:
+        self.declined = declined
+        self.waiting: list[tuple[Invocation, ReplyTo, int]] = []
+
+    def add(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> None:
+        """Put one at the end."""
+        if isinstance(reply_to, Received):
+            reply_to.keeper = self
+        self.waiting.append((invocation, reply_to, attempts))
+
+    def let_go(self) -> None:
+        """Keep none that nobody waits for."""
+        waiting, self.waiting = self.waiting, [one for one in self.waiting if one[1].wanted]
+        for _, reply_to, _ in waiting:
+            if not reply_to.wanted:
+                dropped(reply_to)
+
+    def __repr__(self) -> str:
+        return f"<OwnerSearch: {len(self.waiting)} invocations>"
 
 
 class InvocationRouter:
@@ -62,7 +90,7 @@ class InvocationRouter:
         self._handover = handover
         self._tasks = tasks
         self._timeout = timeout
-        self._gate = LogGate(OUTAGE)
+        self._gate = LogRateLimiter(OUTAGE)
 
     @property
     def takes_actors(self) -> bool:
@@ -127,7 +155,7 @@ class InvocationRouter:
             reference, extra = invocation.reference, {"node": str(self._node_id), "peer": str(owner)}
             _log.debug("%s is on %s, and asked there", reference, owner, extra={"actor": str(reference), **extra})
             if observed.actors is not None:
-                from orbit_net._cluster.actors.actor_report import tell_reroute  # noqa: PLC0415 - few observe
+                from orbit_net._cluster.actors.actor_stats import tell_reroute  # noqa: PLC0415 - few observe
 
                 tell_reroute(invocation, self._node_id, owner)
             # Of a caller of this node, the other one has to know who waits for it here, as of any that is sent.
@@ -148,7 +176,7 @@ class InvocationRouter:
                 if observed.directory is None:
                     owner, claim = await search()
                 else:
-                    from orbit_net._cluster.actors.actor_report import searched  # noqa: PLC0415 - few observe
+                    from orbit_net._cluster.actors.actor_stats import searched  # noqa: PLC0415 - few observe
 
                     owner, claim = await searched(self.unresolved[reference].waiting[0][0], search)
         except (OrbitError, TimeoutError) as error:

@@ -130,7 +130,7 @@ class Invoker:
     async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
         """Wait before an invocation is asked again, as long as there is time."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_report import tell_retry  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import tell_retry  # noqa: PLC0415 - few observe
 
             tell_retry(invocation, attempts, reason)
         with anyio.move_on_after(

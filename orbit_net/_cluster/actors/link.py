@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
+from collections import Counter, OrderedDict, deque
 from itertools import count
 from random import Random
 from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
+from orbit_net._base.aio.backend import home
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
-from orbit_net._base.log.rate_limit import LogGate
+from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.actors.admission_queue import AdmissionQueue
-from orbit_net._cluster.actors.carrier import Carrier
-from orbit_net._cluster.actors.in_flight import InFlight
-from orbit_net._cluster.actors.introduction import DRAINED, STAYS, Introduction, Strangers
+from orbit_net._cluster.actors.handshake import DRAINED, STAYS, Handshake, Strangers
 from orbit_net._cluster.actors.pending_invocation import (
     AwaitedInvocation,
     PendingInvocation,
@@ -26,22 +24,19 @@ from orbit_net._cluster.actors.pending_invocation import (
     oversize,
 )
 from orbit_net._cluster.actors.settings import LinkSettings, secured
-from orbit_net._rpc.client.interception import contained
+from orbit_net._cluster.actors.wire_message import WireMessage, writer_for
+from orbit_net._rpc.client.interceptors import contained
 from orbit_net.client import Channel
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
     ConnectionLost,
+    EncodeError,
     OrbitError,
     OrbitTimeout,
     Overloaded,
 )
-from orbit_net.model import (
-    InfoRequest,
-    InfoResponse,
-    Message,
-    Unicast,
-)
+from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
 from orbit_net.net import Timers
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 
@@ -50,15 +45,246 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
+    from orbit_net._base.aio.backend import Wakeup
     from orbit_net._cluster.actors.reply_to import ReplyTo
-    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Content, NodeId, Target
     from orbit_net.net import Credentials, Peer, Timer
+    from orbit_net.proto.orbit.shared import MessageProto
     from orbit_net.security import ClusterSecurity
 
-
 _log = logging.getLogger("orbit_net.messaging")
+
+
+class LinkStream:
+    """Sends the questions of a link, and gives the answers to those who have asked.
+
+    ``work`` is set when there is something to send.
+    """
+
+    def __init__(
+        self,
+        peer: str,
+        in_flight: InFlight,
+        admission: AdmissionQueue,
+        introduction: Handshake,
+        work: Signal,
+    ) -> None:
+        self._peer = peer
+        self._in_flight = in_flight
+        self._admission = admission
+        self._introduction = introduction
+        self._work = work
+
+    async def carry(self, stream: ClientStream[MessageProto, MessageProto]) -> OrbitError:
+        """Send and receive until the stream ends; return why it did."""
+        write = writer_for(stream)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._send, stream, write)
+            reason = await self._receive(stream)
+            tasks.cancel_scope.cancel()
+        return reason
+
+    async def _send(self, stream: ClientStream[Any, Any], write: Callable[[WireMessage], Any]) -> None:
+        now = home().clock
+        try:
+            while True:
+                while self._in_flight.forsaken:
+                    number = self._in_flight.forsaken.popleft()
+                    if not self._introduction.strange:
+                        await stream.send_message(write(WireMessage.withdrawal(number)))
+                pending = self._in_flight.take()
+                if pending is None:
+                    await self._work.wait()
+                    continue
+                try:
+                    await stream.send_message(write(self._introduction.wire(pending, now())))
+                except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot carry
+                    self._in_flight.answered(pending.message.message_id)
+                    pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
+                if self._admission.waiting:
+                    self._admission.advance()
+        except OrbitError:
+            return  # the receiving side sees the same end, and why
+
+    async def _receive(self, stream: ClientStream[Any, Any]) -> OrbitError:
+        try:
+            while True:
+                received = await stream.recv_message()
+                if received is None:
+                    return ConnectionLost(f"{self._peer} has ended the stream")
+                pending = self._in_flight.answered(received.message_id)
+                if pending is None:
+                    self._introduction.late(received)
+                    continue  # or it came after its timeout
+                pending.read(received, self._peer)
+                if self._in_flight.closed and not self._in_flight:
+                    return ConnectionLost(f"{self._peer} has answered everything, and has gone")
+                if self._admission.waiting:
+                    self._admission.advance()
+        except OrbitError as error:
+            return error
+
+    def __repr__(self) -> str:
+        return f"<Carrier to {self._peer}>"
+
+
+# The questions of one link: numbered, queued, in flight. Pure state: no task, no clock.
+#
+#     add ──▶ queued ──take──▶ in flight ──answered──▶ over
+#               ▲                  │ lost: may be repeated, attempts + 1
+#               └──────────────────┤
+#                                  └ lost: may not ──▶ over (failed)
+#
+# A question is over exactly once, and leaves nothing behind then.
+
+
+class InFlight:
+    """At most ``limit`` questions and, but for a single larger one, ``queue_limit`` queued bytes.
+
+    Invariants: a number is in the queue or in flight, never in both; ``queued_size`` is the sum of the queue's sizes.
+    """
+
+    __slots__ = ("_flying", "_limit", "_queue", "_queue_limit", "_tries", "closed", "forsaken", "queued_size")
+
+    def __init__(self, limit: int, queue_limit: int, tries: int) -> None:
+        self._limit = limit
+        self._queue_limit = queue_limit
+        self._tries = tries
+        self._queue: OrderedDict[int, PendingInvocation] = OrderedDict()
+        self._flying: dict[int, PendingInvocation] = {}
+        self.queued_size = 0
+        self.closed = False
+        """Whether no question will be added any more."""
+        self.forsaken: deque[int] = deque()
+        """The numbers of those whose callers were cancelled after they were sent; the peer has to be told."""
+
+    def __len__(self) -> int:
+        return len(self._queue) + len(self._flying)
+
+    @property
+    def queued(self) -> int:
+        """How many wait to be sent."""
+        return len(self._queue)
+
+    def has_room(self, size: int) -> bool:
+        """Whether a question of ``size`` bytes may be added."""
+        # One that is larger than the whole limit has the queue to itself; it would wait for ever otherwise.
+        return len(self) < self._limit and (not self._queue or self.queued_size + size <= self._queue_limit)
+
+    def add(self, pending: PendingInvocation) -> None:
+        """Queue a question under its message's number."""
+        self._queue[pending.message.message_id] = pending
+        self.queued_size += pending.size
+
+    def take(self) -> PendingInvocation | None:
+        """Return the next question to send, which is in flight from now on."""
+        if not self._queue:
+            return None
+        number, pending = self._queue.popitem(last=False)
+        self.queued_size -= pending.size
+        self._flying[number] = pending
+        return pending
+
+    def answered(self, number: int) -> PendingInvocation | None:
+        """Return the question that an answer belongs to, which is over; None for one that is not in flight."""
+        return self._flying.pop(number, None)
+
+    def withdraw(self, number: int) -> bool:
+        """Forget a question that nobody waits for; return whether it was still queued, so that it was never sent."""
+        pending = self._queue.pop(number, None)
+        if pending is not None:
+            self.queued_size -= pending.size
+            return True
+        pending = self._flying.pop(number, None)
+        if pending is not None and not pending.over:
+            self.forsaken.append(number)
+        return False
+
+    def lost(self) -> list[PendingInvocation]:
+        """The connection is gone: return the questions that must fail, because they may have been carried out.
+
+        Idempotent ones with tries left go back to the front of the queue, in their order.
+        """
+        self.forsaken.clear()
+        failed = []
+        again: list[PendingInvocation] = []
+        for pending in self._flying.values():
+            # The method may have run: only one that may run twice is asked again.
+            if pending.idempotent and pending.message.attempts + 1 < self._tries:
+                pending.again()
+                again.append(pending)
+            else:
+                failed.append(pending)
+        self._flying.clear()
+        # To the front: they were asked before all that is queued, and their callers have waited longest.
+        for pending in reversed(again):
+            number = pending.message.message_id
+            self._queue[number] = pending
+            self._queue.move_to_end(number, last=False)
+            self.queued_size += pending.size
+        return failed
+
+    def unsent(self) -> list[PendingInvocation]:
+        """Take out and return everything that is queued: none of it was sent, even if its time has just run out."""
+        found = list(self._queue.values())
+        for pending in found:
+            pending.submitted = False
+        self._queue.clear()
+        self.queued_size = 0
+        return found
+
+    def unread(self) -> list[PendingInvocation]:
+        """Take out and return everything in flight: the peer ended in good order and has answered all that it read."""
+        self.forsaken.clear()
+        found = list(self._flying.values())
+        self._flying.clear()
+        return found
+
+
+class AdmissionQueue:
+    """Questions that wait until ``has_room`` says yes to their size; a large one at the front is not overtaken."""
+
+    __slots__ = ("_dissolved", "_has_room", "waiting")
+
+    def __init__(self, has_room: Callable[[int], bool]) -> None:
+        self._has_room = has_room
+        self._dissolved = False
+        self.waiting: OrderedDict[Wakeup, None] = OrderedDict()
+        """The events of those who wait; empty most of the time, and then there is nothing to do."""
+
+    async def wait(self, pending: AwaitedInvocation) -> None:
+        """Wait until there is room for ``pending``, its time is up, or the queue is dissolved."""
+        event = pending.event
+        self.waiting[event] = None
+        while True:
+            try:
+                await event.wait()
+            finally:
+                self.waiting.pop(event, None)
+            if pending.over or self._dissolved:
+                return
+            # The event was its turn. A new one is needed, for either the next turn or the answer; the question keeps
+            # its place at the front while there is no room for its size.
+            event = pending.event = anyio.Event()
+            if self._has_room(pending.size):
+                return
+            self.waiting[event] = None
+            self.waiting.move_to_end(event, last=False)
+
+    def advance(self) -> None:
+        """Have the first see whether there is room."""
+        # For nothing in particular: whoever is woken asks for its own size.
+        if self.waiting and self._has_room(0):
+            event, _ = self.waiting.popitem(last=False)
+            event.set()
+
+    def dissolve(self) -> None:
+        """Let everybody go. Does not wait."""
+        self._dissolved = True
+        while self.waiting:
+            self.waiting.popitem(last=False)[0].set()
 
 
 @set_module("orbit_net.messaging")
@@ -101,7 +327,7 @@ class Link(Openable):
         self.settings, tls = secured(settings or LinkSettings(), tls, security, source)
         self._security = security
         known = Strangers() if strangers is None else strangers
-        self._introduction = Introduction(source, peer, target, self.settings, known)
+        self._introduction = Handshake(source, peer, target, self.settings, known)
         self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
         self._on_drained = on_drained
         self._random = random or Random()
@@ -113,14 +339,14 @@ class Link(Openable):
         self._timers = Timers() if timers is None else timers  # an empty one is false
         self._admission = AdmissionQueue(self._in_flight.has_room)
         self._work = Signal()
-        self._carrier = Carrier(self._name, self._in_flight, self._admission, self._introduction, self._work)
+        self._carrier = LinkStream(self._name, self._in_flight, self._admission, self._introduction, self._work)
         self._tasks = TaskOwner("a link")
         self._scope: anyio.CancelScope | None = None
         self._open = False
         self._peer_stays = False
         self._reason = "the link is full"
         self._relayed: Counter[str] = Counter()
-        self._gate = LogGate.for_connections()
+        self._gate = LogRateLimiter.for_connections()
         self.connections = 0
         """How often a stream was open."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit_net._cluster.actors.chain import free
-from orbit_net._cluster.actors.introduction import Strangers
+from orbit_net._cluster.actors.handshake import Strangers
 from orbit_net._cluster.actors.link import Link
 from orbit_net.errors import ConnectionLost
 from orbit_net.model import NodeStatus

@@ -6,8 +6,8 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._cluster.actors.inbound_request import dropped
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
-from orbit_net._cluster.actors.question import dropped
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:

@@ -14,7 +14,6 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer
 from orbit_net._cluster.actors.announcement import Inquiry, announce
-from orbit_net._cluster.actors.budget import MOST_UNANSWERED
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
@@ -23,6 +22,7 @@ from orbit_net._cluster.actors.handover import Handover
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link_pool import LinkPool
+from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED
 from orbit_net._cluster.actors.node_service import NodeService
 from orbit_net._cluster.actors.peer_info import PeerInfo
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef, marked
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
-    from orbit_net._cluster.actors.question import Received
+    from orbit_net._cluster.actors.inbound_request import Received
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net._cluster.actors.wire_message import WireMessage
@@ -77,7 +77,7 @@ class ActorNode(Openable):
     ``max_in_flight`` questions of one peer are read and not answered: more than its link has under way
     (``LinkSettings.max_pending``), or some would lie unread until their callers have gone, and be carried out then.
     Those of all peers together take ``max_unanswered`` bytes at the most, of which a client gets less than a node
-    (:class:`~orbit_net._cluster.actors.budget.Budget`).
+    (:class:`~orbit_net._cluster.actors.memory_quota.Budget`).
 
     Example::
 
@@ -304,7 +304,7 @@ class ActorNode(Openable):
         given = None if timeout is None else timeout_of(timeout)
         ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_report import reported  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import reported  # noqa: PLC0415 - few observe
 
             return await reported(invocation, ask)
         return await ask(invocation)

@@ -10,7 +10,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.actors.announcement import announcement
 from orbit_net._cluster.actors.connection_service import OrbitConnectionService
-from orbit_net._cluster.actors.introduction import DRAINED, STAYS
+from orbit_net._cluster.actors.handshake import DRAINED, STAYS
 from orbit_net.errors import DecodeError
 from orbit_net.model import AddressableReferenceConverter, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.server import current_call

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._rpc.client.interception import contained
+from orbit_net._rpc.client.interceptors import contained
 from orbit_net.errors import OrbitError, OrbitTimeout
 from orbit_net.model import NodeIdConverter
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub

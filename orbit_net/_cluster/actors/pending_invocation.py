@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.actors.failure import refusal
-from orbit_net._cluster.actors.question import Received, dropped
+from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT
 from orbit_net._cluster.actors.wire_message import opened
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded

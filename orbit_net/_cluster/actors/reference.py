@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.actors.actor_type import idempotent_methods
-from orbit_net._cluster.actors.method_parameters import MethodParameters
+from orbit_net._cluster.actors.actor_type import MethodParameters, idempotent_methods
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Invocation
 

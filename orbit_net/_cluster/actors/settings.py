@@ -10,8 +10,8 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
     OptionalSeconds,
     Seconds,
-    bad,
     instance,
+    invalid_argument,
     optional_seconds,
     seconds,
     settle,
@@ -104,10 +104,10 @@ class LinkSettings:
         settle(self, "timeout", "connect_timeout", "greeting_wait", endless=True)
         wholes(self, "max_pending", "max_queued", "max_message", "max_attempts")
         if not isinstance(self.greetings, Mapping):
-            raise bad("LinkSettings.greetings", self.greetings, "a mapping of node ids")
+            raise invalid_argument("LinkSettings.greetings", self.greetings, "a mapping of node ids")
         for greeting in (self.greeting, *self.greetings.values()):
             if greeting not in get_args(Greeting):
-                raise bad("LinkSettings.greeting", greeting, f"one of {', '.join(get_args(Greeting))}")
+                raise invalid_argument("LinkSettings.greeting", greeting, f"one of {', '.join(get_args(Greeting))}")
         instance("LinkSettings.backoff", self.backoff, BackoffPolicy, optional=False)
         instance("LinkSettings.channel", self.channel, ChannelSettings, optional=False)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from orbit_net._cluster.actors.short_form import read_short, written_short
+from orbit_net._cluster.actors.fast_codec import read_short, written_short
 from orbit_net.codec import Codec
 from orbit_net.model import Failure, Message, MessageConverter
 from orbit_net.proto.orbit.shared import MessageProto

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias, TypeVar
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad, instance
+from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.auth.certificate_names import certifies
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret
 from orbit_net._cluster.auth.membership_service import MembershipService
@@ -68,7 +68,7 @@ class ClusterSecurity:
         instance("ClusterSecurity.secret", self.secret, ClusterSecret)
         for name in ("identify", "allow", "authorize"):
             if getattr(self, name) is not None and not callable(getattr(self, name)):
-                raise bad(f"ClusterSecurity.{name}", getattr(self, name), "a function, or None")
+                raise invalid_argument(f"ClusterSecurity.{name}", getattr(self, name), "a function, or None")
         object.__setattr__(self, "_networks", _networks(self.trusted))
         object.__setattr__(self, "service", MembershipService(self.secret))
 
@@ -113,7 +113,7 @@ def _networks(given: Any) -> tuple[Network, ...]:
             return tuple(ip_network(network) for network in given)
     except (TypeError, ValueError) as error:
         raise ConfigurationError(f"ClusterSecurity.trusted: {error}") from None
-    raise bad("ClusterSecurity.trusted", given, "a list of networks, such as ['10.1.0.0/16']")
+    raise invalid_argument("ClusterSecurity.trusted", given, "a list of networks, such as ['10.1.0.0/16']")
 
 
 def tls_of(security: ClusterSecurity | None, tls: Tls | None) -> Tls | TlsConfig | None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._cluster.auth.refusal_log import RefusalLog
@@ -102,7 +102,7 @@ class MemberGate:
         try:
             reason = security.authorize(what)
         except BaseException as error:  # noqa: BLE001 - it is a user's
-            let_through(error)
+            reraise_fatal(error)
             _log.error("authorize failed on %s", shown(what), exc_info=True)
             reason = f"authorize failed with {type(error).__name__}"
         if reason is not None:

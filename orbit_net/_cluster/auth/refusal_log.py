@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from orbit_net._base.log.rate_limit import LogGates
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 
 if TYPE_CHECKING:
     from orbit_net.net import Peer
@@ -21,7 +21,7 @@ class RefusalLog:
 
     def __init__(self) -> None:
         self.count = 0
-        self._hosts = LogGates()
+        self._hosts = KeyedLogRateLimiter()
 
     def note(self, peer: Peer, reason: str) -> None:
         """Take note of a refusal."""

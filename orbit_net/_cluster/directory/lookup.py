@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import anyio
 
-from orbit_net._base.aio.user_errors import let_through
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.directory.incarnation import ActorClaim
 from orbit_net.errors import ClusterError, OrbitError
@@ -40,7 +40,7 @@ class Lookup:
 
     def __init__(self, directory: Directory | NodeResolver) -> None:
         self._directory: Any = directory
-        self._failing = LogGate(OUTAGE)
+        self._failing = LogRateLimiter(OUTAGE)
         # A resolver of a user's need only have the two questions of :class:`NodeResolver`.
         self._caches = hasattr(directory, "cached_owner")
         self.leased = hasattr(directory, "claim")
@@ -165,7 +165,7 @@ class Lookup:
             raise ClusterError(f"the directory failed on {about} with {type(error).__name__}") from error
 
     def _note(self, error: BaseException, about: object) -> None:
-        let_through(error)
+        reraise_fatal(error)
         level = self._failing.level(anyio.current_time(), logging.ERROR)
         _log.log(level, "%r failed on %s", self._directory, about, exc_info=error)
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.lru import Recent
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net._cluster.directory.subscribers import Subscribers
@@ -62,8 +62,8 @@ class StaticNodeResolver:
         self._local = local
         self._placement = placement
         self._clock = clock
-        self._sent_away: Recent[AddressableReference, frozenset[NodeId]] = Recent(_REMEMBERED)
-        self._owners: Recent[AddressableReference, NodeId] = Recent(_OWNERS)
+        self._sent_away: BoundedDict[AddressableReference, frozenset[NodeId]] = BoundedDict(_REMEMBERED)
+        self._owners: BoundedDict[AddressableReference, NodeId] = BoundedDict(_OWNERS)
         """What the hash has given, until something changes."""
         self._subscribers = Subscribers()
 

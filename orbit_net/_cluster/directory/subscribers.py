@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Subscribers:
             try:
                 change(node_id, status)
             except BaseException as error:  # noqa: BLE001 - it is a user's
-                let_through(error)
+                reraise_fatal(error)
                 _log.error("%r failed on hearing that %s is %s", change, node_id, status.name, exc_info=True)
 
     def __repr__(self) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.lease_clock import LeaseClock
@@ -106,7 +106,7 @@ class Lessor:
             if self._leads():
                 expired = self._clock.take_expired(anyio.current_time(), _AT_ONCE)
                 if expired:
-                    await together(self._end, [(lease,) for lease in expired])
+                    await gather(self._end, [(lease,) for lease in expired])
                     continue
                 due = self._clock.next_end()
             with anyio.move_on_at(math.inf if due is None else due):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.refusals import NOT_STARTED
+from orbit_net._cluster.keyspace.core.errors import NOT_STARTED
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import Member, ResponseHeader

@@ -11,10 +11,10 @@ import anyio
 import anyio.lowlevel
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._cluster.keyspace.core.refusals import COMPACTED, STOPPED
-from orbit_net._cluster.keyspace.core.versions import STEP
+from orbit_net._cluster.keyspace.core.errors import COMPACTED, STOPPED
+from orbit_net._cluster.keyspace.core.mvcc import STEP
 from orbit_net._cluster.keyspace.core.watches import Watch
 from orbit_net.codec import Codec
 from orbit_net.proto.etcdserverpb import WatchResponse
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
     from orbit_net._cluster.keyspace.core.watches import Watches
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net.proto.etcdserverpb import ResponseHeader, WatchCreateRequest, WatchRequest
     from orbit_net.proto.mvccpb import Event, KeyValue
@@ -81,7 +81,7 @@ class WatchStream:
         self._stream.on_drain(self._changed.set)
         tasks: list[Callable[[], Awaitable[None]]] = [self._receive, self._tell, *guards]
         try:
-            await together(_await, [(task,) for task in tasks])
+            await gather(_await, [(task,) for task in tasks])
         except _Ended:
             pass
         finally:

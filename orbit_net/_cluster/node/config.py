@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
-from orbit_net._base.validation import bad, instance
+from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
 from orbit_net._cluster.node.keys import KEYS, PEERS, SECTIONS
 from orbit_net._cluster.node.kinds import WrongValue
-from orbit_net._cluster.node.mistakes import ConfigurationMistake, ConfigurationMistakes
 from orbit_net._cluster.node.sections import MEMORY, DirectorySettings, DrainLimits, NodeSettings, TelemetrySettings
 from orbit_net._cluster.node.sources import FILE_VARIABLE, read_settings
 from orbit_net._rpc.transport.address import TcpAddress
@@ -73,7 +73,7 @@ class NodeConfig:
         try:
             peers = KEYS[PEERS].kind.read(self.peers)
         except WrongValue as error:
-            raise bad(f"NodeConfig.peers{error.item}", error.value, error.allowed) from None
+            raise invalid_argument(f"NodeConfig.peers{error.item}", error.value, error.allowed) from None
         object.__setattr__(self, "peers", ReadOnlyDict(peers))
         mistakes = [ConfigurationMistake(keys[0], text) for keys, text in _contradictions(self._value, frozenset())]
         if mistakes:

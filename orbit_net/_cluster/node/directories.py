@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
@@ -86,7 +86,7 @@ class JoinedDirectory:
 
     async def join(self, info: NodeInfo) -> None:
         """Register this node, however often that has to be tried."""
-        gate = LogGate(OUTAGE)
+        gate = LogRateLimiter(OUTAGE)
         while True:
             self._renew(info.target)
             try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from orbit_net._base.lru import Recent
+from orbit_net._base.lru import BoundedDict
 from orbit_net.observe import BreakerMoved, Observation, SubchannelChanged, observe
 
 _MOST: Final = 1_000
@@ -17,9 +17,9 @@ class LinkStates:
     """Remembers what :mod:`orbit_net.observe` tells of connections while it is open."""
 
     def __init__(self) -> None:
-        self.breakers: Recent[str, str] = Recent(_MOST)
+        self.breakers: BoundedDict[str, str] = BoundedDict(_MOST)
         """The states of the circuit breakers that have ever moved."""
-        self._states: Recent[str, Counter[str]] = Recent(_MOST)
+        self._states: BoundedDict[str, Counter[str]] = BoundedDict(_MOST)
         self._observations: list[Observation] = []
 
     def open(self) -> None:

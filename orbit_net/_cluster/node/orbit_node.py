@@ -25,7 +25,7 @@ from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
 from orbit_net._cluster.node.removal import watch_membership
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.wal.folders import NODE, check_folder
-from orbit_net._rpc.server.paths import handlers_by_path
+from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.errors import ConfigurationError, OrbitError

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.settings import secured
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
@@ -63,5 +63,5 @@ async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Resu
                 results[peer] = await call(channel)
 
     if targets:
-        await together(request, list(targets.items()))
+        await gather(request, list(targets.items()))
     return results

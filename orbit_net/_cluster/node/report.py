@@ -23,7 +23,7 @@ from orbit_net.proto.orbit.node import (
     TransactionReport,
 )
 from orbit_net.raft import Role
-from orbit_net.telemetry.cells import OTHER
+from orbit_net.telemetry.registry import OTHER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.link_states import LinkStates
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.raft import RaftConsensus
-    from orbit_net.telemetry.cells import Readings
+    from orbit_net.telemetry.registry import Readings
 
 
 _PHASES: Final = {

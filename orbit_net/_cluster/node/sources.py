@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.validation import shown
+from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
 from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
-from orbit_net._cluster.node.mistakes import ConfigurationMistake, ConfigurationMistakes
 from orbit_net._cluster.node.toml_places import lines_of
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import shown
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.messages import Entry, Snapshot
@@ -88,7 +88,7 @@ class Applier:
         except StopIteration:
             self._restoring = None
         except BaseException as error:
-            let_through(error)
+            reraise_fatal(error)
             text = f"the state machine cannot restore the snapshot at {snapshot.index}: {type(error).__name__}"
             raise MachineFailed(text) from error
         else:
@@ -112,7 +112,7 @@ class Applier:
                     _log.debug("applying %d raised %s", entry.index, shown(error))
                 return
             except BaseException as error:  # noqa: BLE001 - likewise
-                let_through(error)
+                reraise_fatal(error)
                 _log.error("applying %d failed", entry.index, exc_info=True)
                 failure = RaftError(f"the state machine failed with {type(error).__name__}")
                 failure.__cause__ = error

@@ -10,7 +10,7 @@ from anyio import from_thread, to_thread
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through, raised_by
+from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.core.messages import Snapshot
 from orbit_net._cluster.raft.state_machine import is_incremental
@@ -97,7 +97,7 @@ class Compactor:
             if not isinstance(data, bytes):
                 raise TypeError(f"a snapshot is bytes, not {type(data).__name__}")
         except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
-            let_through(error)
+            reraise_fatal(error)
             self._note(self._at, error)
             return None
         return _Pieces(self, (data[at : at + _PIECE] for at in range(0, len(data), _PIECE)))
@@ -173,7 +173,7 @@ class _Pieces:
             if piece is not None and not isinstance(piece, bytes):
                 raise TypeError(f"a piece of a snapshot is bytes, not {type(piece).__name__}")
         except BaseException as error:
-            let_through(error)
+            reraise_fatal(error)
             raise _NotTaken from error
         if piece is None:
             self._owner.size = self._size

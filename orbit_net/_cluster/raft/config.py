@@ -11,9 +11,9 @@ from orbit_net._base.validation import (
     Seconds,
     SecondsRange,
     Timeout,
-    bad,
     duration,
     instance,
+    invalid_argument,
     seconds,
     seconds_range,
     settle,
@@ -64,7 +64,7 @@ class RaftConfig:
         wholes(self, "snapshot_threshold", "max_snapshot")
         given: Any = self.trusted
         if not isinstance(given, Collection) or not all(isinstance(node, NodeId) for node in given):
-            raise bad("RaftConfig.trusted", given, "a collection of NodeId")
+            raise invalid_argument("RaftConfig.trusted", given, "a collection of NodeId")
         instance("RaftConfig.core", self.core, CoreConfig, optional=False)
         self.in_ticks()
 
@@ -87,6 +87,6 @@ class RaftConfig:
 def _range(given: Any) -> tuple[float, float]:
     name = "RaftConfig.election_timeout"
     if not isinstance(given, (tuple, list)) or len(given) != 2:
-        raise bad(name, given, "a pair: the least and the greatest time")
+        raise invalid_argument(name, given, "a pair: the least and the greatest time")
     low, high = given
     return duration(f"{name}[0]", low), duration(f"{name}[1]", high)

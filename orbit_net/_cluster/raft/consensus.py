@@ -15,23 +15,23 @@ from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
+from orbit_net._cluster.raft.applier import restoring
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._cluster.raft.config import RaftConfig
+from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core_news import CoreNews
+from orbit_net._cluster.raft.core.messages import HardState, Snapshot
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
-from orbit_net._cluster.raft.event_notifier import EventNotifier
-from orbit_net._cluster.raft.message_router import MessageRouter
-from orbit_net._cluster.raft.outcome import Applied
-from orbit_net._cluster.raft.recognition import Recognition
-from orbit_net._cluster.raft.recovery import recover
-from orbit_net._cluster.raft.reply_router import ReplyRouter
+from orbit_net._cluster.raft.notifications import CoreNews, EventNotifier
+from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
+from orbit_net._cluster.raft.routing import MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
 from orbit_net._cluster.raft.state_machine import NoStateMachine
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted
-from orbit_net._cluster.raft.waiters import Conditions
+from orbit_net._cluster.raft.waiters import Applied, Conditions
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
 
@@ -40,12 +40,38 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._cluster.raft.commands import RaftCommand
+    from orbit_net._cluster.raft.core.config import CoreConfig
     from orbit_net._cluster.raft.core.messages import CoreStatus, Message
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage
     from orbit_net._cluster.raft.transport import RaftTransport
     from orbit_net._cluster.raft.waiters import Waiter
     from orbit_net.security import ClusterSecurity
+
+
+def recover(
+    node: str, first: Membership, storage: Storage, machine: AnyStateMachine, *, config: CoreConfig, random: Random
+) -> RaftCore:
+    """Load what ``storage`` has, restore the state of ``machine`` from it, and return the core. Blocks.
+
+    ``first`` are the members of a new cluster; they count where nothing was ever stored. Raises :class:`StorageError`,
+    and what the machine raises.
+    """
+    stored = storage.load()
+    snapshot, hard_state = stored.snapshot, stored.hard_state
+    if stored.empty:
+        # The cluster may have a log, and this node a part in it that it has forgotten: the others will tell.
+        hard_state = HardState(newcomer=True)
+    if stored.empty and first.voters:
+        # The first members stand in a snapshot of nothing: later ones are known even if this list changes.
+        snapshot = Snapshot(membership=first)
+        storage.persist(hard_state, snapshot, ())
+    if snapshot.index:
+        for _ in restoring(machine, snapshot.data):
+            pass
+    return RaftCore(
+        node, RaftLog(snapshot, stored.entries, log_id=stored.log_id), hard_state, config=config, random=random
+    )
 
 
 @set_module("orbit_net.raft")
@@ -91,7 +117,7 @@ class RaftConsensus(Openable):
         """Where the service leaves the way back to other nodes."""
         self.storage: Storage = MemoryStorage() if storage is None else storage
         self.snapshots = SnapshotIntake(self.config.max_snapshot, getattr(storage, "directory", None))
-        self.recognition = Recognition(node_id, security)
+        self.recognition = PeerAuthenticator(node_id, security)
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self._random = random or Random()

@@ -16,7 +16,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_net._cluster.raft.core.refusals import HIGHEST
+from orbit_net._cluster.raft.core.rejected_messages import HIGHEST
 from orbit_net._cluster.raft.storage.encoding import (
     check_name,
     decode_entries,

@@ -11,7 +11,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.tasks import Signal, TaskOwner
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.messages import Message, Ready
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.node_report import NodeReport
+    from orbit_net._cluster.raft.node_stats import NodeReport
     from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.storage.memory import Storage
 
@@ -87,7 +87,7 @@ class Driver:
         self._tick_due = False
         self._turn_due = False
         self._refused = 0
-        self._dishonest = LogGate(OUTAGE)
+        self._dishonest = LogRateLimiter(OUTAGE)
         self._wake = Signal()
         self._scope: anyio.CancelScope | None = None
         self._report: NodeReport | None = None
@@ -133,7 +133,7 @@ class Driver:
     def _reporting(self) -> NodeReport:
         """Return what tells observers of this node. It is made for the first of them: few have any."""
         if self._report is None:
-            from orbit_net._cluster.raft.node_report import NodeReport  # noqa: PLC0415 - likewise
+            from orbit_net._cluster.raft.node_stats import NodeReport  # noqa: PLC0415 - likewise
 
             self._report = NodeReport(self.core.id)
         return self._report

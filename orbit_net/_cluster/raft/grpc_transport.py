@@ -11,13 +11,11 @@ from typing import TYPE_CHECKING, Final, Self, TypeVar
 import anyio
 from anyio import TASK_STATUS_IGNORED
 
-from orbit_net._base.aio.gather import together
-from orbit_net._base.aio.tasks import Openable
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.tasks import Openable, TaskOwner
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance
-from orbit_net._cluster.raft.call_channels import CallChannels
-from orbit_net._cluster.raft.done import Done
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import TransportConfig
@@ -27,7 +25,7 @@ from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.security import tls_of
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 
     from anyio.abc import TaskGroup, TaskStatus
 
@@ -38,17 +36,90 @@ if TYPE_CHECKING:
         VoteRequest,
         VoteResponse,
     )
-    from orbit_net._cluster.raft.recognition import Recognition
+    from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
     from orbit_net._cluster.raft.transport import Receiver
-    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.client import Channel, OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import NodeId
     from orbit_net.security import ClusterSecurity
 
-
 T = TypeVar("T")
-
 _log: Final = logging.getLogger("orbit_net.raft")
+
+
+class Done:
+    """Awaiting it returns None at once: it never yields to other tasks and cannot be cancelled. Nobody has to."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+    def __repr__(self) -> str:
+        return "<Done>"
+
+
+_CLOSE_GRACE = 0.2
+"""Seconds that leaving waits for the other ends to read the last frames."""
+
+
+class CallChannels(Openable):
+    """One channel for each address that was asked, made by ``factory`` at the first call.
+
+    Needs ``async with``, which closes them, and watches the certificates of the factory.
+    """
+
+    def __init__(self, factory: ChannelFactory) -> None:
+        self._factory = factory
+        self._tasks = TaskOwner("the calls of a Raft transport")
+        self._channels: dict[str, tuple[Channel, anyio.CancelScope]] = {}
+
+    async def open(self) -> Self:
+        """Begin; connections are made when they are asked for."""
+        await self._tasks.open()
+        self._tasks.start_soon(self._factory.watch)
+        return self
+
+    async def aclose(self) -> None:
+        """Close all connections, within one grace."""
+        await self._tasks.close(self._finish)
+
+    async def _finish(self) -> None:
+        # All are closed first and waited for then, so that the grace is one for all.
+        transports = [channel.transport for channel, _ in self._channels.values()]
+        for address in list(self._channels):
+            self.drop(address)
+        with anyio.move_on_after(_CLOSE_GRACE):
+            for transport in transports:
+                await transport.wait_idle()
+
+    def get(self, address: str) -> Channel:
+        """Return the channel to ``address``; raises :class:`ConfigurationError` for a malformed one."""
+        found = self._channels.get(address)
+        if found is None:
+            found = self._channels[address] = (self._factory.make(address), anyio.CancelScope())
+            found[0].attach(self._tasks)
+            self._tasks.start_soon(self._run, *found)
+        return found[0]
+
+    @staticmethod
+    async def _run(channel: Channel, scope: anyio.CancelScope) -> None:
+        with scope:
+            await channel.run()
+
+    def drop(self, address: str) -> None:
+        """Close the channel to an address that nobody has any more: what is open there fails. Does not wait."""
+        found = self._channels.pop(address, None)
+        if found is not None:
+            channel, scope = found
+            channel.close()
+            scope.cancel()
+
+    def __len__(self) -> int:
+        return len(self._channels)
+
+    def __repr__(self) -> str:
+        return f"<CallChannels to {', '.join(self._channels) or 'nobody'}>"
 
 
 @set_module("orbit_net.raft")
@@ -100,10 +171,10 @@ class GrpcRaftTransport(Openable):
         self._closed: CallChannels | None = None
         self._addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
-        self._unheard = LogGate(OUTAGE)
+        self._unheard = LogRateLimiter(OUTAGE)
         self._tasks: TaskGroup | None = None
         self._receiver: Receiver | None = None
-        self._recognition: Recognition | None = None
+        self._recognition: PeerAuthenticator | None = None
         for peer, address in node_addresses.items():
             self.update_node_address(peer, address)
 
@@ -142,7 +213,7 @@ class GrpcRaftTransport(Openable):
                 await stack.enter_async_context(self)
             await self._run_peers(receiver, task_status)
 
-    def _join(self, recognition: Recognition | None) -> None:
+    def _join(self, recognition: PeerAuthenticator | None) -> None:
         """Go by the security of the node that runs this transport."""
         self._recognition = recognition
         if recognition is None or recognition.security is self._security:
@@ -249,7 +320,7 @@ class GrpcRaftTransport(Openable):
 
         asked = [(node,) for node in nodes]
         if asked:
-            await together(ask, asked)
+            await gather(ask, asked)
             if answers:
                 self._unheard.reset()
             else:

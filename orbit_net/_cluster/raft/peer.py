@@ -11,8 +11,8 @@ import anyio
 from anyio import to_thread
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.raft.convert import (
     append_response_from_proto,
     append_to_proto,
@@ -28,7 +28,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_net._cluster.raft.recognition import OTHER_CLUSTER
+from orbit_net._cluster.raft.peer_auth import OTHER_CLUSTER
 from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
@@ -96,9 +96,9 @@ class RaftPeer:
         self._work = Signal()
         self._session: anyio.CancelScope | None = None
         self._unanswered_since: float | None = None
-        self._away = LogGate.for_connections()
-        self._defects = LogGate(OUTAGE)
-        self._behind = LogGate(OUTAGE)
+        self._away = LogRateLimiter.for_connections()
+        self._defects = LogRateLimiter(OUTAGE)
+        self._behind = LogRateLimiter(OUTAGE)
         self._unproven: list[Message] = []  # sent before the peer has shown that it knows Exchange
 
     def send(self, message: Message) -> None:
@@ -132,7 +132,7 @@ class RaftPeer:
             except OrbitError as error:
                 self._note(error)
             except BaseException as error:  # noqa: BLE001 - an interceptor of the user's may raise anything
-                let_through(error)
+                reraise_fatal(error)
                 self._note(error)
             # Raft sends again what still matters. What has waited for this connection is of another moment, and would
             # reach the peer before what is said now.

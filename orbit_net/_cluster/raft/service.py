@@ -27,7 +27,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_net._cluster.raft.reply_queue import ReplyQueue
+from orbit_net._cluster.raft.routing import ReplyQueue
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.security import tls_of
@@ -66,7 +66,7 @@ class RaftService(RaftConsensusBase):
     """Hands the messages of other nodes to ``consensus`` and its answers back.
 
     A request to a node that has stopped fails with UNAVAILABLE, a malformed one with INVALID_ARGUMENT, and one of
-    somebody who is no node of the cluster with PERMISSION_DENIED (:class:`Recognition`).
+    somebody who is no node of the cluster with PERMISSION_DENIED (:class:`PeerAuthenticator`).
     Certificates, interceptors and the size of messages are its server's.
     """
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 class Receiver(Protocol):
     """Where a transport delivers; no call waits.
 
-    It may have a ``recognition`` (:class:`Recognition`), which says how to meet the others.
+    It may have a ``recognition`` (:class:`PeerAuthenticator`), which says how to meet the others.
     """
 
     def receive(self, message: Message) -> None:

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import heapq
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._base.public import set_module
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.raft.core.messages import Context, Entry, ReadState
+
+
+@set_module("orbit_net.raft")
+@dataclass(frozen=True, slots=True)
+class Applied:
+    """A proposal that is committed and applied: where it stands in the log, and what the state machine returned."""
+
+    index: int
+    result: Any
 
 
 class Waiter:

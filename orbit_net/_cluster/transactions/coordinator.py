@@ -6,7 +6,8 @@ import logging
 import time
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 from uuid import uuid4
 
 import anyio
@@ -14,47 +15,307 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import home
 from orbit_net._base.aio.tasks import Openable
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.deprecation import renamed_keywords
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, duration
-from orbit_net._cluster.transactions.attempts import Attempts
 from orbit_net._cluster.transactions.core.config import TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
-from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, ActorState, Read, Vote
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Prepare,
+    Read,
+    StateKind,
+    TransactionOperation,
+    TransactionState,
+    Vote,
+)
 from orbit_net._cluster.transactions.core.read import reading
 from orbit_net._cluster.transactions.core.records import stored_decisions
 from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.log import MemoryLog
-from orbit_net._cluster.transactions.open_transaction import OpenTransaction
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
 from orbit_net._cluster.transactions.transaction_id import TransactionId
-from orbit_net._cluster.transactions.waiter import Waiter
+from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
     StorageError,
+    TransactionAborted,
+    TransactionError,
     TransactionInDoubt,
     TransactionRefused,
 )
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-    from random import Random
+    from contextlib import AbstractAsyncContextManager
+    from types import TracebackType
 
     from orbit_net._cluster.transactions.core.coordinator import CoordinatorStep
-    from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core.step import News, Outgoing
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.log import DecisionLog
-    from orbit_net._cluster.transactions.transport import BroadcastResult, TransactionMessageSender
+    from orbit_net._cluster.transactions.transport import BeginBroadcast, Cancellable, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
-
 _log = logging.getLogger("orbit_net.transactions")
+
+
+_MOST_ANSWERS: Final = 1_000
+"""Messages on their way beside which no late voter is told that his transaction is unknown: he will ask."""
+
+
+class Dispatcher:
+    """Sends each message once at a time to each target, and gives up after ``longest`` seconds, or when votes are late.
+
+    It needs no task for a message where ``sender`` has a ``begin_broadcast`` that takes it.
+    """
+
+    def __init__(self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], longest: float) -> None:
+        self._sender = sender
+        self._begin: BeginBroadcast | None = getattr(sender, "begin_broadcast", None)
+        self._driver = driver
+        self._longest = longest
+        self._failing = LogRateLimiter(OUTAGE)
+
+    def send(self, outgoing: Outgoing, take: Callable[[BroadcastResult], None]) -> None:
+        """Send to those of the targets that such a message is not on its way to, and hand the result to ``take``."""
+        message, driver = outgoing.message, self._driver
+        if outgoing.node is not None and driver.under_way >= _MOST_ANSWERS:
+            return
+        identity, kind = message.transaction_id.id, type(message)
+        # The core has each told again until it answers. To one whose first message is still being tried, the next would
+        # only be more of the same.
+        asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
+        if asked:
+            targets = [target for _, _, target in asked]
+            if self._begin is None or not driver.post(asked, partial(self._post, outgoing, targets), take):
+                driver.ask(asked, partial(self._deliver, outgoing, targets), take)
+
+    def _timeout(self, message: TransactionMessage) -> float:
+        return message.timeout if isinstance(message, Prepare) else self._longest
+
+    def _post(
+        self,
+        outgoing: Outgoing,
+        targets: list[AddressableReference],
+        take: Callable[[BroadcastResult | None], None],
+    ) -> Cancellable | None:
+        assert self._begin is not None
+        message = outgoing.message
+        return self._begin(targets, message, take, node=outgoing.node, timeout=self._timeout(message))
+
+    async def _deliver(self, outgoing: Outgoing, targets: list[AddressableReference]) -> BroadcastResult:
+        message = outgoing.message
+        timeout = self._timeout(message)
+        try:
+            result = await self._sender.broadcast_message(targets, message, node=outgoing.node, timeout=timeout)
+            check_result(result)
+        except BaseException as error:  # noqa: BLE001 - a sender of others may raise anything; it is told again
+            reraise_fatal(error)
+            level = self._failing.level(anyio.current_time(), logging.ERROR)
+            _log.log(level, "%r failed", self._sender, exc_info=True)
+            reason = error if isinstance(error, OrbitError) else OrbitError(f"{type(error).__name__} in the sender")
+            return BroadcastResult(dict.fromkeys(targets, Delivery(reason)))
+        return result
+
+    def __repr__(self) -> str:
+        return f"<Dispatcher over {self._sender!r}>"
+
+
+class Waiter:
+    """The owner of one transaction: :meth:`update_state` sets ``decided`` and ``finished``, :meth:`fail` sets both."""
+
+    __slots__ = ("decided", "error", "finished", "identity", "retryable", "state", "states")
+
+    def __init__(self, identity: TransactionId) -> None:
+        self.identity = identity
+        self.decided = anyio.Event()
+        self.finished = anyio.Event()
+        self.state: TransactionState | None = None
+        self.error: OrbitError | None = None
+        self.retryable = False
+        self.states: Mapping[AddressableReference, str] = {}
+
+    def update_state(self, news: News) -> None:
+        """Take notice of the decision, or of the end."""
+        self.state = news.state
+        self.retryable = news.retryable
+        self.states = news.states or self.states
+        self.decided.set()
+        if news.final:
+            self.finished.set()
+
+    def fail(self, error: OrbitError) -> None:
+        """Nobody will tell any more."""
+        self.error = error
+        self.decided.set()
+        self.finished.set()
+
+    def result(self) -> TransactionState:
+        """Return how it ended, or raise that it did not end well."""
+        state = self.state
+        if state is None:
+            raise self.error or TransactionInDoubt(f"the end of {self.identity} is not known")
+        # Some have committed and one never will: neither a success, nor an abort after which all may be tried again.
+        if state.kind is StateKind.FAILED:
+            raise TransactionError(f"{self.identity} is {state}")
+        # COMMITTING is a success as well: it is decided, and those that are missing will be told.
+        if not state.kind.commits:
+            raise TransactionAborted(state.details or "no reason given", retryable=self.retryable)
+        return state
+
+
+class _Coordinator(Protocol):
+    async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None: ...
+
+    async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any: ...
+
+
+@set_module("orbit_net.transactions")
+class OpenTransaction:
+    """A transaction that collects operations.
+
+    Once its block was left well ``state`` is how it ended, and ``states`` what participants were asked for, as JSON.
+    """
+
+    def __init__(self, coordinator: _Coordinator, identity: TransactionId) -> None:
+        self.id = identity
+        self.state: TransactionState | None = None
+        self.states: Mapping[AddressableReference, str] = {}
+        self._coordinator = coordinator
+        self._failed_read: OrbitError | None = None
+
+    @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
+    async def add_operation(
+        self,
+        target_actor: AddressableReference,
+        operation_type: str,
+        operation_data: Any = None,
+        *,
+        compensation_data: Any = None,
+    ) -> TransactionOperation:
+        """Add an operation with an id of its own, and return it. Raises as the coordinator's method does."""
+        operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
+        await self._coordinator.add_operation(self.id, operation)
+        return operation
+
+    async def read(self, actor: AddressableReference) -> Any:
+        """Return the state of an actor, which is still the same when the transaction commits; or it does not commit.
+
+        What this transaction is going to do is not in it. Raises as the coordinator's method does.
+        """
+        try:
+            return await self._coordinator.read(self.id, actor)
+        except OrbitError as error:
+            self._failed_read = error  # for attempts(), which must not retry other errors of the block
+            raise
+
+    def __repr__(self) -> str:
+        return f"<OpenTransaction {self.id}>"
+
+
+_FIRST_PAUSE: Final = 0.01
+_LONGEST_PAUSE: Final = 0.5
+
+
+class _Begin(Protocol):
+    def __call__(self, *, previous_attempts: int) -> AbstractAsyncContextManager[OpenTransaction]: ...
+
+
+@set_module("orbit_net.transactions")
+class Attempts:
+    """An iterator over attempts that ends with the first that is not to be followed by another.
+
+    See :meth:`~orbit_net.transactions.TransactionCoordinator.attempts`. ``number`` counts those that were begun.
+    """
+
+    def __init__(self, begin: _Begin, within: float, random: Random | None = None) -> None:
+        self.number = 0
+        self._begin = begin
+        self._within = within
+        self._end = 0.0
+        self._random = random or Random()
+        self._last: TransactionAttempt | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> TransactionAttempt:
+        if self._last is None:
+            self._end = anyio.current_time() + self._within
+            await anyio.lowlevel.checkpoint()
+        elif self._last.again is None:
+            raise ConfigurationError("an attempt was not made: use each by 'async with attempt as transaction'")
+        elif not self._last.again:
+            raise StopAsyncIteration
+        else:
+            await anyio.sleep(self.pause())
+        self._last = TransactionAttempt(self._begin(previous_attempts=self.number), self)
+        self.number += 1
+        return self._last
+
+    def pause(self) -> float:
+        """Return the seconds before the next attempt: by chance, so that those who met do not meet again."""
+        return self._random.uniform(0.0, min(_FIRST_PAUSE * 2 ** min(self.number - 1, 16), _LONGEST_PAUSE))
+
+    @property
+    def over(self) -> bool:
+        """Whether no further attempt may begin."""
+        return anyio.current_time() >= self._end
+
+    def __repr__(self) -> str:
+        return f"<Attempts, {self.number} made>"
+
+
+@set_module("orbit_net.transactions")
+class TransactionAttempt:
+    """One transaction. ``again`` says whether another one follows, once its block was left."""
+
+    def __init__(self, block: AbstractAsyncContextManager[OpenTransaction], owner: Attempts) -> None:
+        self.again: bool | None = None
+        self._block = block
+        self._owner = owner
+        self._transaction: OpenTransaction | None = None
+
+    async def __aenter__(self) -> OpenTransaction:
+        self.again = False
+        self._transaction = await self._block.__aenter__()
+        return self._transaction
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        try:
+            await self._block.__aexit__(kind, error, trace)
+        except TransactionAborted as aborted:
+            error = aborted
+            self.again = aborted.retryable and not self._owner.over
+            if not self.again:
+                raise
+        else:
+            self.again = self._is_retryable(error) and not self._owner.over
+        return self.again
+
+    def _is_retryable(self, error: BaseException | None) -> bool:
+        """Whether an error of the block comes from the transaction itself, and another attempt may succeed."""
+        assert self._transaction is not None
+        failed_read, self._transaction._failed_read = self._transaction._failed_read, None  # noqa: SLF001 - same package
+        if isinstance(error, TransactionAborted):
+            return error.retryable
+        return failed_read is not None and error is failed_read and failed_read.retryable
+
+    def __repr__(self) -> str:
+        return f"<TransactionAttempt {self._owner.number}>"
+
 
 _ATTEMPTS: Final = 30.0
 """Seconds after which no further attempt begins."""
@@ -100,7 +361,7 @@ class TransactionCoordinator(Openable):
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
         self._random = random
         self._latest_ms = 0
-        self._odd = LogGate(OUTAGE)
+        self._odd = LogRateLimiter(OUTAGE)
         self._waiters: dict[TransactionId, Waiter] = {}
         self._before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
 
@@ -186,7 +447,7 @@ class TransactionCoordinator(Openable):
         self._core.begin(identity, home().clock(), votes)
         self._driver.nudge()
         if observed.transactions is not None:
-            from orbit_net._cluster.transactions.phase_report import tell_begin  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.transactions.phase_stats import tell_begin  # noqa: PLC0415 - few observe
 
             identity = tell_begin(self._core.transactions[identity], self.node_id)
         return identity
@@ -370,7 +631,7 @@ class TransactionCoordinator(Openable):
             waiter.update_state(news)
 
     def _tell(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
-        from orbit_net._cluster.transactions.phase_report import tell_phase  # noqa: PLC0415 - few observe
+        from orbit_net._cluster.transactions.phase_stats import tell_phase  # noqa: PLC0415 - few observe
 
         known = self._core.get(identity)
         tell_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)

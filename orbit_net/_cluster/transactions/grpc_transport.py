@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING, Self, TypeVar
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import Openable, TaskOwner
-from orbit_net._base.log.rate_limit import LogGates
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
-from orbit_net._cluster.transactions.exchange_pool import ExchangePool
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
 from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, for_each, retry_table
-from orbit_net._rpc.client.interception import contained
+from orbit_net._rpc.client.interceptors import contained
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.proto.orbit.transactions import (
@@ -34,8 +34,8 @@ from orbit_net.security import tls_of
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
+    from orbit_net._cluster.transactions.batch_client import PostedBroadcast
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.posted_broadcast import PostedBroadcast
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net.client import OutgoingCall, PoolStats, RetryPolicy, TlsConfig
@@ -104,7 +104,7 @@ class GrpcTransactionMessageSender(Openable):
         self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self._tasks, self._call_node)
         self.by_hand: dict[TransactionId, int] = {}
         """How many messages are on their way of each transaction that no log knows; their participants may ask."""
-        self._unreached = LogGates()
+        self._unreached = KeyedLogRateLimiter()
 
     async def open(self) -> Self:
         """Begin, with a pool of its own where none was given."""
@@ -198,7 +198,7 @@ class GrpcTransactionMessageSender(Openable):
             for first in range(0, len(group), MOST_TARGETS)
         ]
         if requests:
-            await together(self._to_node, requests)
+            await gather(self._to_node, requests)
         result = BroadcastResult({target: found[target] for target in wanted})
         self._note(type(message).__name__, frozenset(by_node), result)
         return result
@@ -261,7 +261,7 @@ class GrpcTransactionMessageSender(Openable):
 
         unknown = [target for target, place in places.items() if place is None]
         if unknown:
-            await together(resolve, [(target,) for target in unknown])
+            await gather(resolve, [(target,) for target in unknown])
         groups: dict[NodeId, list[AddressableReference]] = {}
         for target, place in places.items():
             if place is not None:
@@ -354,7 +354,7 @@ class GrpcTransactionMessageSender(Openable):
             except BaseException as error:  # noqa: BLE001 - likewise
                 found[target] = Delivery(contained(error, node, _log))
 
-        await together(send, list(zip(targets, for_each(message, targets), strict=True)))
+        await gather(send, list(zip(targets, for_each(message, targets), strict=True)))
 
     def _milliseconds(self, timeout: Timeout) -> int:
         # Of one attempt, and not of all: after that time nobody listens to this answer any more.

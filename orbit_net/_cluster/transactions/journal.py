@@ -12,7 +12,7 @@ import anyio.lowlevel
 from anyio import to_thread
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through, raised_by
+from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.validation import shown
 from orbit_net.errors import StorageError
 
@@ -170,7 +170,7 @@ class Journal(Generic[Record]):
                 self._fail(raised)
 
     def _fail(self, error: BaseException) -> None:
-        let_through(error)
+        reraise_fatal(error)
         if self.failure is not None:
             return
         _log.error("the log of transactions failed", exc_info=error)

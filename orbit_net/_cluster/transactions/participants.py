@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 import anyio
 
 from orbit_net._base.aio.tasks import Openable
-from orbit_net._base.aio.user_errors import let_through
-from orbit_net._base.log.rate_limit import LogGates
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
+from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.core.config import ParticipantConfig
 from orbit_net._cluster.transactions.core.messages import (
@@ -28,7 +29,6 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.log import MemoryVoteLog
-from orbit_net._cluster.transactions.replies import Replies, observed_answer, tell_doubts, tell_unasked
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import (
@@ -41,25 +41,116 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from orbit_net._cluster.transactions.admission import Admission
     from orbit_net._cluster.transactions.behaviour import Behaviour
-    from orbit_net._cluster.transactions.core.messages import (
-        TransactionMessage,
-        TransactionOperation,
-        TransactionVote,
-    )
-    from orbit_net._cluster.transactions.core.records import VoteRecord
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
+    from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
     from orbit_net._cluster.transactions.core.step import Outgoing
     from orbit_net._cluster.transactions.log import VoteLog
-    from orbit_net._cluster.transactions.replies import Reply
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
+    Take: TypeAlias = Callable[[TransactionMessage | None], None]
 
 _log = logging.getLogger("orbit_net.transactions")
+
+
+class Reply:
+    """One who waits, and is told once: the answer, or None where there will be none."""
+
+    __slots__ = ("_open", "_take")
+
+    def __init__(self, waiting: dict[Reply, None], take: Take) -> None:
+        self._open = waiting
+        self._take = take
+        waiting[self] = None
+
+    @property
+    def awaited(self) -> bool:
+        """Whether nothing was told, and somebody still wants to know."""
+        return self in self._open
+
+    def tell(self, message: TransactionMessage | None) -> None:
+        """Give the answer; no effect once nobody waits for it."""
+        if self in self._open:
+            del self._open[self]
+            self._take(message)
+
+    def drop(self) -> None:
+        """Wait no more."""
+        self._open.pop(self, None)
+
+
+class Replies:
+    """All who wait, and among them those whose actor is locked: its vote comes when it is its turn."""
+
+    __slots__ = ("_open", "_turns")
+
+    def __init__(self) -> None:
+        self._open: dict[Reply, None] = {}
+        self._turns: dict[tuple[TransactionId, AddressableReference], list[Reply]] = {}
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def __iter__(self) -> Iterator[Reply]:
+        return iter(self._open)
+
+    def add(self, take: Take) -> Reply:
+        """Have ``take`` called once, with the answer to an order, or None."""
+        return Reply(self._open, take)
+
+    def wait_turn(self, transaction_id: TransactionId, actor: AddressableReference, reply: Reply) -> None:
+        """Have a reply be the vote of an actor, whenever that comes; more than one if a Prepare came twice."""
+        self._turns.setdefault((transaction_id, actor), []).append(reply)
+
+    def give_turn(self, vote: Vote) -> bool:
+        """Tell those who have waited for a vote; return whether there was one."""
+        replies = [reply for reply in self._turns.pop((vote.transaction_id, vote.participant), ()) if reply.awaited]
+        for reply in replies:
+            reply.tell(vote)
+        return bool(replies)
+
+    def end(self) -> None:
+        """Tell all that no answer will come."""
+        self._turns.clear()
+        for reply in list(self._open):
+            reply.tell(None)
+
+    def __repr__(self) -> str:
+        return f"<Replies, {len(self._open)} awaited>"
+
+
+def tell_doubts(node: NodeId, votes: Iterable[Voted]) -> None:
+    """Tell observers of each actor of a node that is in doubt after a restart."""
+    if observed.transactions is not None:
+        from orbit_net._cluster.transactions.phase_stats import tell_phase  # noqa: PLC0415 - few observe
+
+        for vote in votes:
+            tell_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
+
+
+def observed_answer(
+    core: ParticipantCore, actor: AddressableReference, order: Prepare | Commit | Abort, take: Take
+) -> Callable[[TransactionMessage], None]:
+    """Return what hands the answer to ``take``, and tells observers of it; asked before the order is carried out."""
+    if observed.transactions is None:
+        return take
+    from orbit_net._cluster.transactions.phase_stats import telling  # noqa: PLC0415 - few observe
+
+    return telling(core, actor, order, take)
+
+
+def tell_unasked(core: ParticipantCore, message: TransactionMessage) -> None:
+    """Tell observers of a vote that has had its turn, or of a decision that was learnt by asking, or of an operator."""
+    if observed.transactions is not None:
+        from orbit_net._cluster.transactions.phase_stats import tell_step  # noqa: PLC0415 - few observe
+
+        tell_step(core, message)
+
 
 _TIMEOUT = 5.0
 """Seconds that one question or one acknowledgement may take; it is said again later."""
@@ -101,7 +192,7 @@ class DurableParticipants(Openable):
         )
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
-        self._failures = LogGates()
+        self._failures = KeyedLogRateLimiter()
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
         """Have the actors of a type take part. Raises :class:`ConfigurationError` for a type that is registered."""
@@ -354,7 +445,7 @@ class DurableParticipants(Openable):
         """Note it. One that the directory does not know is not down but missing: somebody has to know."""
         now = anyio.current_time()
         if not isinstance(error, OrbitError):
-            let_through(error)
+            reraise_fatal(error)
             level = self._failures.level(None, now, logging.ERROR)
             _log.log(level, "%r failed", self._sender, exc_info=error)
             return
@@ -419,5 +510,5 @@ def _check_done(message: TransactionMessage) -> None:
 
 
 def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:
-    let_through(error)
+    reraise_fatal(error)
     _log.error("the behaviour of %s failed", actor, exc_info=error)

@@ -11,11 +11,13 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
-from orbit_net._base.aio.gather import together
-from orbit_net._base.aio.user_errors import let_through
-from orbit_net._base.log.rate_limit import LogGates
+from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
+from orbit_net._cluster.transactions.authorization import TransactionGate, checked, target_of
+from orbit_net._cluster.transactions.batch_service import ExchangeService
 from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant
 from orbit_net._cluster.transactions.convert import (
     TransactionIdConverter,
@@ -36,8 +38,6 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
-from orbit_net._cluster.transactions.exchange_service import ExchangeService
-from orbit_net._cluster.transactions.gate import TransactionGate, checked, target_of
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
@@ -126,7 +126,7 @@ class TransactionService(TransactionServiceBase):
         self._started = clock()
 
         self._exchange = ExchangeService(self)
-        self._unreached = LogGates()
+        self._unreached = KeyedLogRateLimiter()
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route, and that of the stream by which nodes of this kind say the same."""
@@ -162,7 +162,7 @@ class TransactionService(TransactionServiceBase):
             for name, target, own in left:  # whichever is next, for whoever is free
                 answers[name] = await self._deliver(target, own, sender, inline=request.inline_reply)
 
-        await together(deliver, [()] * max(1, min(len(targets), _AT_A_TIME)))
+        await gather(deliver, [()] * max(1, min(len(targets), _AT_A_TIME)))
         results = [answers[each.actor_type, each.actor_key] for each in request.targets]
         failed = [
             f"{each.actor_type}/{each.actor_key}: {result.error_message}"
@@ -248,7 +248,7 @@ class TransactionService(TransactionServiceBase):
         except (TransactionRefused, InvocationFailed) as refusal:  # which alone are meant for others
             error = str(refusal) or "refused"
         except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the peer is not told how
-            let_through(raised)
+            reraise_fatal(raised)
             if self._serving:  # else the log has the reason once, and not for each message
                 _log.error("%s failed on %s", target, type(message).__name__, exc_info=True)
             error = f"{target} failed"
@@ -331,7 +331,7 @@ class TransactionService(TransactionServiceBase):
             level = self._unreached.level(node, anyio.current_time())
             _log.log(level, "%s did not reach %s: %r", type(reply).__name__, node, error)
         except BaseException as error:  # noqa: BLE001 - a sender may be a user's
-            let_through(error)
+            reraise_fatal(error)
             _log.error("%r failed", sender, exc_info=True)
 
     def _participant(self, target: AddressableReference) -> TransactionParticipant:

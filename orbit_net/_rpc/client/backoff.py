@@ -6,7 +6,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import OptionalSeconds, Seconds, bad, number, optional_seconds, seconds, settle
+from orbit_net._base.validation import (
+    OptionalSeconds,
+    Seconds,
+    invalid_argument,
+    number,
+    optional_seconds,
+    seconds,
+    settle,
+)
 
 if TYPE_CHECKING:
     from random import Random
@@ -35,11 +43,11 @@ class BackoffPolicy:
         settle(self, "initial", "maximum")
         settle(self, "on_demand", zero=True, optional=True)
         if self.initial > self.maximum:
-            raise bad("BackoffPolicy.initial", self.initial, f"at most maximum, {self.maximum:g}")
+            raise invalid_argument("BackoffPolicy.initial", self.initial, f"at most maximum, {self.maximum:g}")
         number("BackoffPolicy.multiplier", self.multiplier, 1)
         number("BackoffPolicy.jitter", self.jitter, 0)
         if self.jitter >= 1:
-            raise bad("BackoffPolicy.jitter", self.jitter, "at least 0 and below 1")
+            raise invalid_argument("BackoffPolicy.jitter", self.jitter, "at least 0 and below 1")
 
     def delay(self, failures: int, random: Random) -> float:
         """Return the seconds to wait after ``failures`` (>= 1) failed attempts in a row."""

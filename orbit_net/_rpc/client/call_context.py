@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from orbit_net._rpc.client.config.method_table import MethodTable
-    from orbit_net._rpc.client.outgoing_call import OutgoingCall
-    from orbit_net._rpc.client.retry.channel_retries import ChannelRetries
+    from orbit_net._rpc.client.interceptors import OutgoingCall
+    from orbit_net._rpc.client.retry.budget import ChannelRetries
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.codec.codec import AnyCodec

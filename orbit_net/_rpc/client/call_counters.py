@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from time import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.public import set_module
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.client.retry.watcher import Watcher
     from orbit_net._rpc.transport.stream import Failure
+
+
+class Watcher(Protocol):
+    """Who wants to know of a call's beginning and end: a pool."""
+
+    def begun(self) -> Failure | None:
+        """The call begins, unless this returns why it must not."""
+
+    def ended(self, status: Status | None) -> None:
+        """The call is over, begun or not, with ``status``, or None when its caller left before there was one."""
 
 
 _ALPHA: Final = 0.1

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from random import SystemRandom
+from functools import partial
+from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
@@ -11,7 +12,7 @@ import anyio
 from orbit_net._base.aio.tasks import Openable, TaskOwner, entered_twice
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Timeout, bad, capable, instance
+from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
 from orbit_net._rpc.client.balancer.plan import Plan
@@ -20,26 +21,29 @@ from orbit_net._rpc.client.call_context import CallContext
 from orbit_net._rpc.client.config.method_table import MethodTable
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.client.connectivity import Changes, Connectivity
-from orbit_net._rpc.client.connectors import Connectors
-from orbit_net._rpc.client.deadline import earliest
+from orbit_net._rpc.client.dialer import Connectors
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
-from orbit_net._rpc.client.outgoing_call import OutgoingCall
-from orbit_net._rpc.client.retry.channel_retries import ChannelRetries
-from orbit_net._rpc.client.retry.retriable_call import RetriableCall
+from orbit_net._rpc.client.interceptors import OutgoingCall
+from orbit_net._rpc.client.resolver.registry import DnsResolver, FixedResolver, resolver_for
+from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
+from orbit_net._rpc.client.retry.budget import ChannelRetries
+from orbit_net._rpc.client.retry.retry import RetriableCall
 from orbit_net._rpc.client.settings import ChannelSettings
-from orbit_net._rpc.client.transport_factory import chosen_credentials, chosen_resolver, transport_for
+from orbit_net._rpc.client.subchannel import Subchannel
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net._rpc.interceptor import compose
+from orbit_net._rpc.transport.address import split_scheme
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net._rpc.transport.timers import Timers
+from orbit_net._rpc.transport.tls import TlsConfig, tls_for
+from orbit_net._rpc.transport.tunnel import proxy_for
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-    from random import Random
 
     from anyio.abc import ByteStream
     from grpclib.const import Cardinality
@@ -49,24 +53,142 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.balancer import Balancer
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
-    from orbit_net._rpc.client.call_counters import CallTally
+    from orbit_net._rpc.client.call_counters import CallTally, Watcher
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
-    from orbit_net._rpc.client.resolver import Resolver, ResolveSettings
-    from orbit_net._rpc.client.retry.hedge_tally import HedgeTally
-    from orbit_net._rpc.client.retry.stream_source import StreamSource
-    from orbit_net._rpc.client.retry.watcher import Watcher
-    from orbit_net._rpc.client.subchannel import Subchannel
+    from orbit_net._rpc.client.dialer import Connector, Route
+    from orbit_net._rpc.client.resolver.resolution import Resolver
+    from orbit_net._rpc.client.resolver.schedule import ResolveSettings
+    from orbit_net._rpc.client.retry.budget import HedgeTally
+    from orbit_net._rpc.client.retry.retry import StreamSource
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2.metadata import MetadataLike
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.address import Address
     from orbit_net._rpc.transport.credentials import Credentials
-    from orbit_net._rpc.transport.tls import TlsConfig
-
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
+
+
+def earliest(now: float, until: float | None, timeout: Timeout, deadline: Deadline | None = None) -> float | None:
+    """Return the first of ``until``, ``timeout`` seconds from ``now``, and ``deadline``, in the event loop's time."""
+    if timeout is not None:
+        # Each call with a timeout comes here, most with a float. The one float that has to be refused is not itself:
+        # NaN.
+        if type(timeout) is not float or timeout != timeout:
+            timeout = timeout_of(timeout)
+        if until is None or now + timeout < until:
+            until = now + timeout
+    if deadline is not None:
+        end = now + remaining(deadline)
+        if until is None or end < until:
+            until = end
+    return until
+
+
+def chosen_resolver(
+    target: str, resolver: Resolver | None, connector: Connector | None, dial: Any, proxy: str | None
+) -> Resolver:
+    """Return what finds the addresses of ``target``; raises :class:`ConfigurationError` for a contradiction."""
+    split_scheme(target)
+    if resolver is not None and not isinstance(getattr(resolver, "authority", None), str):
+        raise invalid_argument("resolver", resolver, "an object with resolve() and an authority, or None")
+    instance("proxy", proxy, str)
+    for name, opener in (("connector", connector), ("dial", dial)):
+        if opener is not None and not callable(opener):
+            raise invalid_argument(name, opener, "an async function that returns a byte stream, or None")
+    if connector is not None and (resolver is not None or dial is not None):
+        raise ConfigurationError("a connector leaves nothing to resolve or to dial; use dial for many addresses")
+    found = resolver_for(target) if resolver is None else resolver
+    # A proxy would not use the DNS server that a target names, so it is given the addresses.
+    by_proxy = dial is None and type(found) is DnsResolver and resolver is None and proxy_for(target, proxy)
+    if isinstance(found, DnsResolver) and (connector is not None or by_proxy):
+        # There is one place to connect to, whatever the name stands for; a proxy looks it up itself.
+        return FixedResolver([ResolvedEndpoint(addresses=(found.address,))], authority=found.authority)
+    return found
+
+
+def chosen_credentials(
+    target: str, tls: TlsConfig | Credentials | None, pool: SubchannelPool | None
+) -> Credentials | None:
+    """Return what a channel to ``target`` presents and trusts, None for plain text.
+
+    Raises :class:`ConfigurationError` for a contradiction, and for files that are not usable.
+    """
+    if tls is None and tls_for(target, None) is None:
+        return None
+    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - in plain text, nobody needs it
+
+    if not isinstance(tls, Credentials):
+        instance("tls", tls, TlsConfig)
+    chosen: TlsConfig | Credentials | None = tls_for(target, tls)
+    if chosen is None or isinstance(chosen, Credentials):
+        return chosen
+    return Credentials.for_client(chosen) if pool is None else pool.credentials(chosen)
+
+
+def transport_for(
+    target: str,
+    resolver: Resolver,
+    connectors: Connectors,
+    settings: ChannelSettings,
+    *,
+    plan: Plan,
+    configure: Callable[[ServiceConfig | None], Plan],
+    context_for: Callable[[ClientTransport], CallContext],
+    observer: Callable[[Subchannel | Balancer], None],
+    resolve: ResolveSettings | None,
+    pool: SubchannelPool | None,
+    random: Random,
+) -> Subchannel | Balancer:
+    """Return a single subchannel where that does all that is asked for: it costs a call nothing. Else a balancer.
+
+    ``observer`` is called after each change of the state; the others are for a :class:`Balancer`, which says what each
+    means.
+    """
+    instance("random", random, Random)
+    balancing = plan.balancing
+    # Most channels lead to one server. A balancer would pick its only backend anew for each call.
+    if isinstance(balancing, PickFirst) and pool is None and resolve is None:
+        make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer)
+        if isinstance(resolver, FixedResolver):
+            [endpoint, *more] = resolver.endpoints
+            [address, *others] = endpoint.addresses
+            if not (more or others):
+                return make(connectors.connector(address, endpoint.server_name, target))
+        # Looked up anew for each attempt to connect: a server that has moved is found by the attempt that the loss of
+        # its connection brings about.
+        elif isinstance(resolver, DnsResolver):
+            return make(routes=partial(_routes, resolver, connectors, target), attempt_delay=balancing.attempt_delay)
+    # Loaded by those who have several servers: it is half of the client.
+    from orbit_net._rpc.client.balancer.balancer import Balancer  # noqa: PLC0415
+    from orbit_net._rpc.client.resolver.schedule import ResolveSettings  # noqa: PLC0415
+
+    instance("resolve", resolve, ResolveSettings)
+    return Balancer(
+        target,
+        resolver,
+        connectors,
+        settings,
+        plan=plan,
+        configure=configure,
+        context_for=context_for,
+        observer=observer,
+        resolve=resolve or ResolveSettings(),
+        pool=pool,
+        random=random,
+    )
+
+
+async def _routes(resolver: DnsResolver, connectors: Connectors, target: str) -> list[Route]:
+    resolution = await resolver.resolve()
+    return [
+        (str(address), connectors.connector(address, endpoint.server_name, target))
+        for endpoint in resolution.endpoints
+        for address in endpoint.addresses
+    ]
+
 
 _CLOSE_GRACE: Final = 2.0
 """Seconds that leaving the channel waits for the last frames to be read by the server."""
@@ -378,7 +500,7 @@ class Channel(compat.CallMaker, Openable):
         hedged = None
         # ``retry`` False means one attempt, and a policy of the caller's own replaces hedging too.
         if method.hedging is not None and retry is True:
-            from orbit_net._rpc.client.retry.hedged_call import HedgedCall  # noqa: PLC0415 - few methods are hedged
+            from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
 
             source = hedged = HedgedCall(context.transport, context.timers, context.retries, method)
         attempt = RetriableCall(
@@ -416,7 +538,7 @@ def _as_key(value: Any) -> bytes:
     if isinstance(value, str):
         return value.encode("utf-8", "surrogatepass")
     if not isinstance(value, bytes):
-        raise bad("hash_key", value, "a str or bytes")
+        raise invalid_argument("hash_key", value, "a str or bytes")
     return value
 
 

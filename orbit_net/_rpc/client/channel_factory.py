@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.validation import instance
 from orbit_net._rpc.client.channel import Channel
-from orbit_net._rpc.client.outgoing_call import OutgoingCall
+from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.interceptor import compose
 from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.tls import TlsConfig, tls_for

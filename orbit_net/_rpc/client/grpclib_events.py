@@ -9,7 +9,7 @@ import anyio
 from grpclib.events import _DispatchChannelEvents
 from grpclib.metadata import Deadline
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import capable
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._rpc.client.response import Outcome
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.metadata import Metadata
 
 
@@ -86,6 +86,6 @@ class GrpclibEvents:
         try:
             return codec.decode(outcome.status, outcome.message, outcome.details)
         except BaseException as error:  # noqa: BLE001 - a user's codec, and a peer's bytes: the status is worth more
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("the status details of a call that ended with %s cannot be decoded", outcome.status.name)
             return None

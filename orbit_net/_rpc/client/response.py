@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._rpc.http2.foreign import http_fault
 from orbit_net._rpc.http2.metadata import decode_binary, decode_message
+from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import CallReset, Refused, RpcError
 from orbit_net.status import STATUS_BY_NUMBER, STATUS_BY_TEXT, Status

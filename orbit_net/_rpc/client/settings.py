@@ -10,8 +10,8 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
     OptionalSeconds,
     Seconds,
-    bad,
     instance,
+    invalid_argument,
     optional_seconds,
     seconds,
     settle,
@@ -21,7 +21,7 @@ from orbit_net._base.validation import (
 from orbit_net._rpc.client.backoff import BackoffPolicy
 from orbit_net._rpc.http2 import KeepaliveSettings, LifeSettings, PatienceSettings, WireSettings
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
-from orbit_net._rpc.transport.upkeep import UpkeepSettings
+from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -101,11 +101,11 @@ class ChannelSettings:
         for name in ("authority", "user_agent"):
             value = getattr(self, name)
             if value is not None and not (isinstance(value, str) and value and value.isascii() and value.isprintable()):
-                raise bad(f"ChannelSettings.{name}", value, "printable ASCII, or None")
+                raise invalid_argument(f"ChannelSettings.{name}", value, "printable ASCII, or None")
         for name, kind in (("backoff", BackoffPolicy), ("retry", RetrySettings), ("keepalive", KeepaliveSettings)):
             instance(f"ChannelSettings.{name}", getattr(self, name), kind, optional=False)
         if self.authenticate is not None and not callable(self.authenticate):
-            raise bad("ChannelSettings.authenticate", self.authenticate, "an async function, or None")
+            raise invalid_argument("ChannelSettings.authenticate", self.authenticate, "an async function, or None")
         check_encodings(self.compression, self.accept_compression)
         self.wire()
 

@@ -4,7 +4,7 @@
                      ▲    └──failure──▶ TRANSIENT_FAILURE ──backoff over──▶ IDLE, or CONNECTING if calls wait
 
 A GOAWAY makes room for a new connection at once, while the old one finishes its calls. Of several addresses the first
-that answers with SETTINGS is used (:mod:`orbit_net._rpc.client.dialing`).
+that answers with SETTINGS is used (:mod:`orbit_net._rpc.client.dialer`).
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.connectivity import Connectivity
-from orbit_net._rpc.client.dialing import Dialer, Farewell
+from orbit_net._rpc.client.dialer import ClosedBeforeUse, Dialer
 from orbit_net._rpc.http2 import Counters
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.client.dialing import Connector, Route
+    from orbit_net._rpc.client.dialer import Connector, Route
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.transport import PendingCall
     from orbit_net._rpc.transport.connection import Connection
@@ -143,7 +143,7 @@ class Subchannel:
         if state is not self._state:
             before, self._state = self._state, state
             if observed.connections is not None:
-                from orbit_net._rpc.client.state_report import tell_state  # noqa: PLC0415 - few observe
+                from orbit_net._rpc.client.state_stats import tell_state  # noqa: PLC0415 - few observe
 
                 tell_state(self.name, self.route, before, state)
             for observer in self.observers:
@@ -276,7 +276,7 @@ class Subchannel:
                 error = await self._attempt()
                 if error is None or self._closed:
                     return
-                if isinstance(error, Farewell) and farewells < _FAREWELLS:
+                if isinstance(error, ClosedBeforeUse) and farewells < _FAREWELLS:
                     farewells += 1
                     continue
                 farewells = 0
@@ -318,7 +318,7 @@ class Subchannel:
         except TimeoutError:
             return ConnectError(f"no address of {self._name} within {self._settings.connect_timeout:g} s")
         except BaseException as error:  # noqa: BLE001 - the calls that wait for this attempt must fail
-            let_through(error)
+            reraise_fatal(error)
             return ConnectError(f"cannot connect to {self._name}: {shown(error)}")
         self._adopt(connection)
         return None

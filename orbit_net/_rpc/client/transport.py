@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from orbit_net._rpc.client.retry.stream_source import StreamSource
+from orbit_net._rpc.client.retry.retry import StreamSource
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.connection import Connection
     from orbit_net._rpc.transport.stream import Stream
     from orbit_net.errors import OrbitError

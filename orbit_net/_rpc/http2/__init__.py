@@ -23,7 +23,8 @@ from orbit_net._rpc.http2.events import (
     StreamReset,
     TrailersReceived,
 )
-from orbit_net._rpc.http2.hpack import HeaderBlock, HeaderTemplate
+from orbit_net._rpc.http2.header_block import HeaderBlock
+from orbit_net._rpc.http2.hpack import HeaderTemplate
 from orbit_net._rpc.http2.keepalive import KeepaliveSettings, ServerKeepaliveSettings
 from orbit_net._rpc.http2.limits import FloodLimits
 from orbit_net._rpc.http2.peer_timeouts import PatienceSettings

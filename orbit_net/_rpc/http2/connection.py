@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from orbit_net._rpc.http2.control import ControlFrames
 from orbit_net._rpc.http2.deframer import CompressedMessage, pack_prefix
 from orbit_net._rpc.http2.frame_reader import FrameReader
 from orbit_net._rpc.http2.frames import (
@@ -32,12 +31,11 @@ from orbit_net._rpc.http2.frames import (
     window_update_frame,
 )
 from orbit_net._rpc.http2.goaway import Goaway
-from orbit_net._rpc.http2.grammar import Input, Phase
 from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderTemplate, list_size
-from orbit_net._rpc.http2.receiver import Receiver
+from orbit_net._rpc.http2.receiver import ControlFrames, Receiver
 from orbit_net._rpc.http2.settings import WireSettings
 from orbit_net._rpc.http2.state import ConnectionState
-from orbit_net._rpc.http2.stream import END
+from orbit_net._rpc.http2.stream import END, Input, Phase
 from orbit_net.errors import LocalProtocolError, RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -46,7 +44,7 @@ if TYPE_CHECKING:
     from grpclib.const import Status
 
     from orbit_net._rpc.http2.events import Event
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.http2.keepalive import PingStrikes
     from orbit_net._rpc.http2.limits import FloodLimits
     from orbit_net._rpc.http2.stream import Stream

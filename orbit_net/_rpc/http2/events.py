@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from grpclib.const import Status
 
-    from orbit_net._rpc.http2.hpack import HeaderBlock
+    from orbit_net._rpc.http2.header_block import HeaderBlock
     from orbit_net.errors import RemoteProtocolError
 
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, MAX_PADDING, window_update_frame
-from orbit_net._rpc.http2.grammar import Phase
 from orbit_net._rpc.http2.receive_window import ReceiveWindow
+from orbit_net._rpc.http2.stream import Phase
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

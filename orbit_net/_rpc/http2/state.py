@@ -3,7 +3,7 @@
 Theory of operation. The receiver, the control frames and GOAWAY read and change one :class:`ConnectionState`,
 and :class:`orbit_net._rpc.http2.Connection` composes them; the state knows none of them. A connection's life is a
 sentence of
-its own grammar, as each direction of a stream is (see :mod:`orbit_net._rpc.http2.grammar`):
+its own grammar, as each direction of a stream is (see :mod:`orbit_net._rpc.http2.stream`):
 
     OPEN → DRAINING → CLOSED
 
@@ -36,12 +36,11 @@ from h2.settings import SettingCodes
 from orbit_net._rpc.http2.counters import Counters
 from orbit_net._rpc.http2.flow_control import FlowControl
 from orbit_net._rpc.http2.frames import DEFAULT_WINDOW, MAX_STREAM_ID, goaway_frame, reset_frame, settings_frame
-from orbit_net._rpc.http2.grammar import REQUEST, RESPONSE, Phase
 from orbit_net._rpc.http2.hpack import HeaderEncoder
 from orbit_net._rpc.http2.limits import FloodGuard, FloodLimits
 from orbit_net._rpc.http2.outbox import Outbox
 from orbit_net._rpc.http2.settings import PeerSettings
-from orbit_net._rpc.http2.stream import Stream
+from orbit_net._rpc.http2.stream import REQUEST, RESPONSE, Phase, Stream
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -52,7 +52,7 @@ class BearerAuthentication:
 
     def __init__(self, verify: Callable[[str], Awaitable[Any]], *, exempt: Collection[str] = ()) -> None:
         if not callable(verify):
-            raise bad("verify", verify, "an async function that is given the token", secret=True)
+            raise invalid_argument("verify", verify, "an async function that is given the token", secret=True)
         self._verify = verify
         self._exempt = frozenset(exempt)
 

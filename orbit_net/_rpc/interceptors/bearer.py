@@ -14,7 +14,7 @@ from orbit_net.status import Status, status_in
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._rpc.client.outgoing_call import OutgoingCall
+    from orbit_net._rpc.client.interceptors import OutgoingCall
 
 
 is_token = re.compile(r"[!-~]+").fullmatch

@@ -10,7 +10,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad, whole
+from orbit_net._base.validation import invalid_argument, whole
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -37,7 +37,7 @@ class ConcurrencyLimit:
         whole("ConcurrencyLimit.limit", limit, 1)
         whole("ConcurrencyLimit.queue", queue, 0)
         if status not in _ALLOWED:
-            raise bad("ConcurrencyLimit.status", status, "RESOURCE_EXHAUSTED or UNAVAILABLE")
+            raise invalid_argument("ConcurrencyLimit.status", status, "RESOURCE_EXHAUSTED or UNAVAILABLE")
         self.limit = limit
         self.queue = queue
         self.active = 0

@@ -12,12 +12,12 @@ from anyio import TypedAttributeProvider
 from anyio.abc import SocketAttribute
 
 from orbit_net._base.fork import close_in_child
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.server.admission import Admission
 from orbit_net._rpc.transport.socket import peer_of, prepare, prepare_socket
-from orbit_net._rpc.transport.socketstream import SocketStream
-from orbit_net._rpc.transport.unixlistener import UnixListener
+from orbit_net._rpc.transport.socket_stream import SocketStream
+from orbit_net._rpc.transport.unix_listener import UnixListener
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -63,7 +63,7 @@ class Acceptor:
         self._on_idle = on_idle
         self._accepting: dict[Listener[Any], anyio.CancelScope] = {}
         self._tasks: Tasks | None = None
-        self._failing = LogGate(OUTAGE)
+        self._failing = LogRateLimiter(OUTAGE)
 
     def start(self, tasks: Tasks, listener: Listener[Any], *, stands_in: bool = False) -> None:
         """Begin to accept from ``listener``; who ``stands_in`` takes what another process has left there."""

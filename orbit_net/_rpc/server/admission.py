@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import wholes
 
@@ -35,7 +35,7 @@ class Admission:
         self.refused = 0
         self._limits = limits
         self._of_peer: Counter[str] = Counter()
-        self._gate = LogGate(OUTAGE)
+        self._gate = LogRateLimiter(OUTAGE)
 
     def enter(self, host: str | None) -> str | None:
         """Count a connection from ``host``, or return why it is refused."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.load import Load
     from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 
@@ -64,6 +64,6 @@ class LoadRecorder:
         try:
             return field_of_call(self._load, self._whole_load)
         except BaseException as error:  # noqa: BLE001 - the report of the server is the user's; the status must go out
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("the load of %s cannot be reported", self.method)
             return None

@@ -12,9 +12,9 @@ from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.http2.compression import accepted_by
-from orbit_net._rpc.http2.foreign import is_grpc
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
+from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net.status import Status
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from orbit_net.status import Status, status_of
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.stream import Stream
 
 

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad, instance, whole
+from orbit_net._base.validation import instance, invalid_argument, whole
 from orbit_net._rpc.http2 import FloodLimits, LifeSettings, PatienceSettings, ServerKeepaliveSettings, WireSettings
 from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.defaults import GENERAL, defaults_for, permitted_interval
-from orbit_net._rpc.transport.upkeep import UpkeepSettings
+from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -108,7 +108,9 @@ class ServerSettings:
             instance(f"ServerSettings.{name}", getattr(self, name), kind, optional=False)
         known = get_args(ResponseHeaders)
         if self.response_headers not in known:
-            raise bad("ServerSettings.response_headers", self.response_headers, f"one of {', '.join(known)}")
+            raise invalid_argument(
+                "ServerSettings.response_headers", self.response_headers, f"one of {', '.join(known)}"
+            )
         check_encodings(self.compression, self.accept_compression)
         self.wire()
 

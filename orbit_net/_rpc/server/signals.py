@@ -13,7 +13,7 @@ import anyio
 
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
 from orbit_net._base.fork import call_in_child, close_in_child, reset_signal_in_child
-from orbit_net._base.validation import bad, duration
+from orbit_net._base.validation import duration, invalid_argument
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -168,7 +168,7 @@ class SignalWatch:
         try:
             self._signals = frozenset(map(signal.Signals, signals))
         except (TypeError, ValueError):
-            raise bad("signals", signals, "signals, such as signal.SIGTERM") from None
+            raise invalid_argument("signals", signals, "signals, such as signal.SIGTERM") from None
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)

@@ -7,7 +7,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.call import ClientStream as AsyncStream
 from orbit_net._rpc.sync.channel import Channel
 from orbit_net._rpc.sync.client_stream import ClientStream
@@ -31,7 +31,7 @@ def blocking(stub: Callable[..., Any], channel: Channel, **options: Any) -> Any:
         print(greeter.say(Hello(name="Ada")).text)
     """
     if not isinstance(channel, Channel):
-        raise bad("channel", channel, "a Channel of orbit_net.sync")
+        raise invalid_argument("channel", channel, "a Channel of orbit_net.sync")
     return _AnyStub(partial(stub, **options), channel)
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.channel import Channel as AsyncChannel
-from orbit_net._rpc.sync.resident import Resident, ResidentBlock
+from orbit_net._rpc.sync.loop_bound import LoopBound, ResidentBlock
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer import Balancing
     from orbit_net._rpc.client.config.service_config import ServiceConfig
     from orbit_net._rpc.client.connectivity import Connectivity
-    from orbit_net._rpc.client.outgoing_call import OutgoingCall
+    from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.client.resolver import Resolver, ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.codec.codec import AnyCodec
@@ -71,7 +71,7 @@ class Channel(ResidentBlock[AsyncChannel]):
             resolve=resolve,
             balancing=balancing,
         )
-        self._resident = Resident("the channel", make)
+        self._resident = LoopBound("the channel", make)
 
     @property
     def target(self) -> str:

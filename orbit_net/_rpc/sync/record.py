@@ -10,7 +10,7 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._rpc.client.call_facts import CallFacts
+    from orbit_net._rpc.client.stub import CallFacts
 
 
 Parameters = ParamSpec("Parameters")

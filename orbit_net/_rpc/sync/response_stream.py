@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.client.call_facts import CallFacts
+from orbit_net._rpc.client.stub import CallFacts
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

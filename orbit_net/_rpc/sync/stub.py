@@ -10,11 +10,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 from grpclib.const import Cardinality
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad
-from orbit_net._rpc.client.call_facts import CallFacts
+from orbit_net._base.validation import invalid_argument
+from orbit_net._rpc.client.stub import CallFacts, check_requests, reply_to
 from orbit_net._rpc.client.stub import Stub as AsyncStub
-from orbit_net._rpc.client.stub import check_requests
-from orbit_net._rpc.client.unary_call import reply_to
 from orbit_net._rpc.sync.channel import Channel
 from orbit_net._rpc.sync.client_stream import ClientStream
 from orbit_net._rpc.sync.operation import Operation
@@ -28,8 +26,8 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from orbit_net._rpc.client.call import ClientStream as AsyncStream
-    from orbit_net._rpc.client.call_options import CallOptions
     from orbit_net._rpc.client.channel import Channel as AsyncChannel
+    from orbit_net._rpc.client.stub import CallOptions
     from orbit_net._rpc.sync.loop_thread import LoopThread
 
 
@@ -49,7 +47,7 @@ class Stub:
 
     def __init__(self, channel: Channel, **options: Unpack[CallOptions]) -> None:
         if not isinstance(channel, Channel):
-            raise bad("channel", channel, "a Channel of orbit_net.sync")
+            raise invalid_argument("channel", channel, "a Channel of orbit_net.sync")
         self.channel = channel
         self._calls = BlockingStub(cast("AsyncChannel", _Line(channel)), **options)
 

@@ -13,7 +13,7 @@ from orbit_net._base.fork import close_in_child
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
 from orbit_net._rpc.transport.happy_eyeballs import interleave, race
 from orbit_net._rpc.transport.socket import lookup, need_sockets, prepare_socket
-from orbit_net._rpc.transport.socketstream import SocketStream
+from orbit_net._rpc.transport.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:

@@ -12,12 +12,12 @@ import anyio
 from anyio.abc import SocketAttribute, SocketListener
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
 from orbit_net._rpc.transport.certificate import Certificate
 from orbit_net._rpc.transport.loss import LOST
-from orbit_net._rpc.transport.unixlistener import listen_unix
+from orbit_net._rpc.transport.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -129,7 +129,7 @@ async def close_stream(stream: ByteStream, seconds: float) -> None:
         except LOST:
             return
         except BaseException as error:  # noqa: BLE001 - the reason is above
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("closing %s failed", type(stream).__name__)
 
 

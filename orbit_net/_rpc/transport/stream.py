@@ -12,7 +12,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.http2.grammar import Phase
+from orbit_net._rpc.http2.stream import Phase
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import status_from_reset
 
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from grpclib.const import Status
 
     from orbit_net._rpc.http2 import Connection as Wire
-    from orbit_net._rpc.http2.hpack import Field, HeaderBlock, HeaderTemplate
+    from orbit_net._rpc.http2.header_block import Field, HeaderBlock
+    from orbit_net._rpc.http2.hpack import HeaderTemplate
     from orbit_net._rpc.transport.late_answers import LateAnswers
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.writer import Writer

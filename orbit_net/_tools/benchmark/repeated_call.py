@@ -11,8 +11,16 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.aio.backend import clock
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import OptionalSeconds, Seconds, bad, optional_seconds, seconds, settle, whole
-from orbit_net._rpc.client.unary_call import reply_to
+from orbit_net._base.validation import (
+    OptionalSeconds,
+    Seconds,
+    invalid_argument,
+    optional_seconds,
+    seconds,
+    settle,
+    whole,
+)
+from orbit_net._rpc.client.stub import reply_to
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -62,7 +70,7 @@ class RepeatedCall:
         limits: StreamLimits | None = None,
     ) -> None:
         if not channels:
-            raise bad("channels", channels, "at least one")
+            raise invalid_argument("channels", channels, "at least one")
         if not messages and not cardinality.value[0]:
             raise ConfigurationError(f"{path} takes one message, and there is none")
         self._channels = channels

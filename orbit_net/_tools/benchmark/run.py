@@ -8,7 +8,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.backend import clock
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.public import set_module
 from orbit_net._tools.benchmark.results import Results
 from orbit_net.errors import RpcError
@@ -50,7 +50,7 @@ class Run:
         self._began = self._now()
         callers = int(min(self.load.concurrency, self.load.most))
         try:
-            await together(self._make_calls, [(caller,) for caller in range(callers)])
+            await gather(self._make_calls, [(caller,) for caller in range(callers)])
         finally:
             self._ended = self._now()
 

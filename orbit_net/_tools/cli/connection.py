@@ -119,7 +119,7 @@ def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Creden
     )
     if not options.insecure:
         return config
-    from orbit_net._tools.cli.blind_trust import UncheckedCredentials  # noqa: PLC0415 - a probe in plain text has no time for it
+    from orbit_net._tools.cli.insecure_tls import UncheckedCredentials  # noqa: PLC0415 - a probe in plain text has no time for it
 
     return UncheckedCredentials.for_client(config)
 

@@ -10,7 +10,7 @@ import anyio
 import typer
 from rich.console import Console
 
-from orbit_net._tools.cli.cluster import Census
+from orbit_net._tools.cli.cluster import NodeList
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.overview import Overview, overview
 from orbit_net._tools.cli.cluster.picture import heading_line, table_lines
@@ -52,7 +52,7 @@ def run(
 def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:
     """Return what asks the nodes, in the event loop that runs."""
     return ClusterWatch(
-        Census(targets, anyio.current_time()),
+        NodeList(targets, anyio.current_time()),
         partial(open_channel, options=connection),
         interval=interval,
         patience=patience,

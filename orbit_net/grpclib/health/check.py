@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import shown
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ class ServiceCheck(CheckBase):
             if value is not None and not isinstance(value, bool):
                 raise TypeError(f"a health check returns True, False or None, not {shown(value)}")
         except BaseException as error:  # noqa: BLE001 - a user's code: whatever it raises, the service is not well
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("the health check %r failed", self._func)
             return False
         return value

@@ -5,7 +5,7 @@ from itertools import pairwise
 import anyio
 import pytest
 
-from orbit_net._base.aio.timer import Alarm, PeriodicAlarm
+from orbit_net._base.aio.timer import PeriodicAlarm, Timer
 from orbit_net.testing import virtual_time
 from support.settle import turns, until
 
@@ -29,7 +29,7 @@ async def test_it_acts_when_something_is_due():
             due.pop(0)
             rung.append(anyio.current_time() - start)
 
-        tasks.start_soon(Alarm(lambda: min(due, default=None), act).run)
+        tasks.start_soon(Timer(lambda: min(due, default=None), act).run)
         await anyio.sleep(4 * MINUTE)
         assert rung == [minutes(0), minutes(1)]
         await anyio.sleep(2 * MINUTE)
@@ -48,7 +48,7 @@ async def test_a_nudge_brings_what_is_due_earlier(first):
             due.clear()
             rung.append(anyio.current_time() - start)
 
-        alarm = Alarm(lambda: min(due, default=None), act)
+        alarm = Timer(lambda: min(due, default=None), act)
         alarm.nudge()  # nobody keeps the time yet
         tasks.start_soon(alarm.run)
         await anyio.sleep(MINUTE)
@@ -63,7 +63,7 @@ async def test_what_is_always_due_lets_others_have_their_turn():
     """An act that leaves something due is no busy loop that nobody else gets into."""
     rung = []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(Alarm(anyio.current_time, lambda: rung.append(True)).run)
+        tasks.start_soon(Timer(anyio.current_time, lambda: rung.append(True)).run)
         await until(lambda: len(rung) > 10)
         tasks.cancel_scope.cancel()
 

@@ -10,9 +10,9 @@ import weakref
 import anyio
 import pytest
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.aio.user_errors import close_iterator, let_through
+from orbit_net._base.aio.user_errors import close_iterator, reraise_fatal
 from orbit_net.errors import ConfigurationError
 from support.patience import HANG
 
@@ -40,7 +40,7 @@ PROGRAM = [KeyboardInterrupt(), SystemExit(3)]
 @pytest.mark.parametrize("error", CONTAINED, ids=repr)
 async def test_what_a_user_raises_is_contained(error):
     """Neither an exception, nor a BaseException, nor a group of them goes further."""
-    let_through(error)
+    reraise_fatal(error)
 
 
 @pytest.mark.parametrize("error", PROGRAM, ids=repr)
@@ -51,7 +51,7 @@ async def test_the_programs_own_goes_through_as_itself(error, depth):
     for _ in range(depth):
         group = BaseExceptionGroup("g", [ValueError(), group])
     with pytest.raises(type(error)) as caught:
-        let_through(group)
+        reraise_fatal(group)
     assert caught.value is error
 
 
@@ -64,11 +64,11 @@ async def test_a_foreign_cancellation_is_contained():
         except anyio.get_cancelled_exc_class() as error:
             foreign = error
             with pytest.raises(type(error)):
-                let_through(error)  # in here it is
+                reraise_fatal(error)  # in here it is
             with pytest.raises(type(error)):
-                let_through(BaseExceptionGroup("g", [ValueError(), error]))
+                reraise_fatal(BaseExceptionGroup("g", [ValueError(), error]))
             raise
-    let_through(foreign)
+    reraise_fatal(foreign)
 
 
 @pytest.mark.cpython
@@ -83,7 +83,7 @@ async def test_what_goes_through_is_no_garbage():
                 try:
                     raise BaseExceptionGroup("g", [error]) if wrapped else error
                 except BaseException as raised:  # noqa: BLE001 - what the test is about
-                    let_through(raised)
+                    reraise_fatal(raised)
             except SystemExit:
                 pass
             del error
@@ -264,7 +264,7 @@ async def test_what_one_of_several_raises_comes_out_as_itself(error, place):
             ended.append(number)
 
     with pytest.raises(type(error)) as caught:
-        await together(task, [(number,) for number in range(3)])
+        await gather(task, [(number,) for number in range(3)])
     assert caught.value is error
     assert sorted(ended) == [0, 1, 2]
 
@@ -277,10 +277,10 @@ async def test_several_tasks_are_awaited_and_cancelled_together():
         await anyio.lowlevel.checkpoint()
         seen.append(number)
 
-    await together(task, [(1,), (2,)])
+    await gather(task, [(1,), (2,)])
     assert sorted(seen) == [1, 2]
     with anyio.CancelScope() as scope:
         scope.cancel()
-        await together(task, [(3,), (4,)])
+        await gather(task, [(3,), (4,)])
     assert scope.cancelled_caught
     assert sorted(seen) == [1, 2]

@@ -4,7 +4,7 @@ import anyio
 import pytest
 from h2.errors import ErrorCodes
 
-from orbit_net._base.log.rate_limit import LogGate
+from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net.errors import RpcError
 from orbit_net.observe import AttemptEnded, AttemptStarted, CallEnded, observe
 from orbit_net.server import ServerSettings, current_call
@@ -112,7 +112,7 @@ async def test_a_deadline_ends_the_attempt_that_is_under_way():
 )
 async def test_fields_that_cannot_be_sent(field, caplog, monkeypatch):
     """They are left out, with a line in the log; the call and the good ones go on."""
-    monkeypatch.setattr("orbit_net._rpc.client.added_fields._gate", LogGate(0))
+    monkeypatch.setattr("orbit_net._rpc.client.call_stats._gate", LogRateLimiter(0))
 
     class Seeing(Echo):
         async def unary(self, request):

@@ -7,8 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.actors.budget import MOST_UNANSWERED, Budget
-from orbit_net._cluster.actors.footprint import footprint
+from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED, Budget, footprint
 from orbit_net.model import AddressableReference, Invocation, StringKey
 
 MIB = 1_048_576

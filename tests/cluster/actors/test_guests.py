@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._cluster.actors.guests import Guests
+from orbit_net._cluster.actors.actor_server import ActivationQuota
 
 
 class Actor:
@@ -25,7 +25,7 @@ class Node:
 
     def __init__(self, most):
         self.most, self.actors, self.now = most, [], 0
-        self.guests = Guests(lambda active: active < most)
+        self.guests = ActivationQuota(lambda active: active < most)
 
     def call(self, client, *, quiet=True):
         """Call a new actor; return it, or None where it found no place."""

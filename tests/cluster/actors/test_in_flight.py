@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.actors.in_flight import InFlight
+from orbit_net._cluster.actors.link import InFlight
 from orbit_net.model import AddressableReference, Invocation, Message, StringKey
 
 INVOCATION = Invocation(AddressableReference("A", StringKey("1")), "m")

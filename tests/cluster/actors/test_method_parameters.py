@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.actors.method_parameters import MethodParameters
+from orbit_net._cluster.actors.actor_type import MethodParameters
 
 pytestmark = pytest.mark.once
 

@@ -5,9 +5,9 @@ import gc
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.actors.budget import Budget
-from orbit_net._cluster.actors.question import Received
-from orbit_net._cluster.actors.speaker import Speaker, host_of
+from orbit_net._cluster.actors.inbound_request import Received
+from orbit_net._cluster.actors.memory_quota import Budget
+from orbit_net._cluster.actors.session import StreamPeer, host_of
 from orbit_net.model import AddressableReference, Invocation, NodeId, NoKey
 from orbit_net.net import Peer
 from orbit_net.security import MemberGate
@@ -31,7 +31,7 @@ async def test_a_name_is_looked_into_once():
         looked.append(node_id)
         return node_id in known
 
-    speaker = Speaker(Call(), MemberGate(ME, knows), Budget(1_000_000), routes=True)
+    speaker = StreamPeer(Call(), MemberGate(ME, knows), Budget(1_000_000), routes=True)
     assert [speaker.is_node(source) for source in (None, SHOP, SHOP, None)] == [False] * 4
     assert looked == [SHOP]
     known.add(SHOP)
@@ -77,7 +77,7 @@ async def test_what_a_peer_may_ask_is_its_own():
     """All streams of a host share it, and what nodes send on for it; a node has its own, wherever it calls from."""
     budget = Budget(100_000_000)
     gate = MemberGate(ME, {N1}.__contains__)
-    one, other, node = (Speaker(Call(), gate, budget, routes=True) for _ in range(3))
+    one, other, node = (StreamPeer(Call(), gate, budget, routes=True) for _ in range(3))
     asked = [ask(one), ask(other, SHOP, client="10.0.0.9"), ask(node, N1, client="10.0.0.1"), ask(node, N1)]
     assert [received.client for received in asked] == ["10.0.0.1"] * 3 + [None]
     assert len({id(received.allowance) for received in asked[:3]}) == 1

@@ -6,7 +6,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+from orbit_net._cluster.keyspace.forwarding import LeaderRoute
 from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import (
     Compare,

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._cluster.keyspace.leader_route import SENT_ON
+from orbit_net._cluster.keyspace.forwarding import SENT_ON
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.keyspace import Keyspace, KeyspaceConfig, KeyspaceServer, read_backup
 from orbit_net.model import NodeId

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from orbit_net._cluster.raft.core.progress import Replication
+from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
 from orbit_net.raft import (
     AppendEntriesRequest,

@@ -5,9 +5,7 @@ import logging
 import pytest
 
 from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, TimeoutNow, VoteRequest, VoteResponse
-from orbit_net._cluster.raft.message_router import MessageRouter
-from orbit_net._cluster.raft.reply_queue import ReplyQueue
-from orbit_net._cluster.raft.reply_router import ReplyRouter
+from orbit_net._cluster.raft.routing import MessageRouter, ReplyQueue, ReplyRouter
 
 pytestmark = pytest.mark.anyio
 

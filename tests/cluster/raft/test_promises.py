@@ -14,8 +14,8 @@ from orbit_net._cluster.raft.convert import (
     vote_response_to_proto,
     vote_to_proto,
 )
-from orbit_net._cluster.raft.core.progress import Progress, Replication
-from orbit_net._cluster.raft.core.promises import Promises
+from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
+from orbit_net._cluster.raft.core.tracker import Progress, Replication
 from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import AppendEntriesResponseProto, VoteRequestProto, VoteResponseProto
@@ -256,7 +256,7 @@ def test_only_promises_of_a_majority_commit(given_answers, trusted):
 @given(st.frozensets(st.sampled_from(NAMES), min_size=1), st.frozensets(st.sampled_from(NAMES)))
 def test_a_majority_is_possible_while_enough_voters_keep_a_log(voters, logless):
     """More than half of the voters."""
-    promises = Promises(frozenset())
+    promises = QuorumEligibility(frozenset())
     for name in logless:
         assert not promises.counts(VoteResponse(1, name, "a", True, keeps_log=False))
     assert promises.possible(Membership.of(voters)) == (len(voters - logless) > len(voters) / 2)

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.progress import Progress, Replication
 from orbit_net._cluster.raft.core.quorum import Verdict, agreed, majority_active, verdict
+from orbit_net._cluster.raft.core.tracker import Progress, Replication
 from orbit_net.errors import ProposalDropped
 
 pytestmark = pytest.mark.once

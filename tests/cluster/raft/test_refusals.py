@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from orbit_net._cluster.raft.core.refusals import FURTHEST, HIGHEST
+from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net.errors import NotLeader, ProposalDropped
 from orbit_net.raft import (
     AppendEntriesRequest,

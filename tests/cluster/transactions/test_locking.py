@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.transactions.core.actor_queue import ActorQueues
+from orbit_net._cluster.transactions.core.coordinator import ActorQueues
 from orbit_net._cluster.transactions.core.lock_table import Claim, LockTable, Place
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.transactions import ParticipantConfig, TransactionId

@@ -1,6 +1,6 @@
 """Which messages came compressed to our side. Users are not told; the compression cases ask."""
 
-from orbit_net._rpc.client import response_reader as receiving
+from orbit_net._rpc.client import call as receiving
 from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.server import call
 from orbit_net.codec import Codec

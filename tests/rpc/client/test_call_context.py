@@ -7,7 +7,7 @@ from grpclib.const import Cardinality
 from grpclib.events import SendRequest, listen
 
 from orbit_net._rpc.client.config.method_table import MethodTable
-from orbit_net._rpc.client.retry.retriable_call import RetriableCall
+from orbit_net._rpc.client.retry.retry import RetriableCall
 from orbit_net.client import Channel, ChannelSettings, ClientStream, MethodConfig, RoundRobin, ServiceConfig
 from orbit_net.codec import Codec
 from orbit_net.errors import ConnectError, LocalProtocolError, RpcError

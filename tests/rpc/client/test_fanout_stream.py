@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._rpc.client.retry.fanout_stream import FanoutStream
+from orbit_net._rpc.client.retry.hedging import FanoutStream
 from orbit_net.errors import LocalProtocolError
 from orbit_net.net import Failure
 from orbit_net.status import Status

@@ -8,7 +8,7 @@ import pytest
 from h2.errors import ErrorCodes
 from hyperframe.frame import RstStreamFrame
 
-from orbit_net._rpc.client.retry.hedged_call import HedgedCall
+from orbit_net._rpc.client.retry.hedging import HedgedCall
 from orbit_net.client import Channel, ChannelSettings, RetrySettings
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
 from orbit_net.server import current_call

@@ -1,7 +1,7 @@
 """Whether the next attempt of a hedged call is sent, without a clock (gRFC A6)."""
 
-from orbit_net._rpc.client.retry.hedge_state import HedgeState
-from orbit_net._rpc.client.retry.throttle import Throttle
+from orbit_net._rpc.client.retry.budget import Throttle
+from orbit_net._rpc.client.retry.hedging import HedgeState
 from orbit_net.client import HedgeTally, HedgingPolicy, RetryThrottling
 from orbit_net.status import Status
 

@@ -4,9 +4,8 @@ from random import Random
 
 import pytest
 
-from orbit_net._rpc.client.retry.replay_buffer import ReplayBudget, ReplayBuffer
-from orbit_net._rpc.client.retry.retry_state import RetryState, backoff, read_pushback
-from orbit_net._rpc.client.retry.throttle import Throttle
+from orbit_net._rpc.client.retry.budget import ReplayBudget, ReplayBuffer, Throttle
+from orbit_net._rpc.client.retry.retry import RetryState, backoff, read_pushback
 from orbit_net._rpc.http2 import HeaderBlock
 from orbit_net.client import RetryPolicy, RetryThrottling
 from orbit_net.status import Status

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
 from orbit_net._rpc.http2 import Connection
-from orbit_net._rpc.http2.foreign import is_grpc
+from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net.status import Status, status_from_http
 from support import rawframes as raw
 from support.wirechecks import assert_sound

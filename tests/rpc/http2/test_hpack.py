@@ -7,8 +7,7 @@ import pytest
 
 from orbit_net._rpc.http2 import Connection, HeaderBlock, HeaderTemplate, WireSettings
 from orbit_net._rpc.http2.events import HeadersReceived, TrailersReceived
-from orbit_net._rpc.http2.field_reader import FieldReader
-from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderEncoder, list_size
+from orbit_net._rpc.http2.hpack import FieldReader, HeaderDecoder, HeaderEncoder, list_size
 from orbit_net.errors import RemoteProtocolError
 from support import rawframes as raw
 from support.wirepair import RESPONSE, TRAILERS, Pair, feed

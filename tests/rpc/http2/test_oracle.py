@@ -14,7 +14,7 @@ from orbit_net._rpc.http2.events import (
     StreamReset,
     TrailersReceived,
 )
-from orbit_net._rpc.http2.grammar import Phase
+from orbit_net._rpc.http2.stream import Phase
 from support import rawframes as raw
 from support.h2peer import H2Peer
 from support.wirechecks import assert_sound

@@ -5,9 +5,9 @@ from itertools import product
 import pytest
 
 from orbit_net._rpc.http2.frames import MAX_STREAM_ID
-from orbit_net._rpc.http2.grammar import Phase
 from orbit_net._rpc.http2.settings import WireSettings
 from orbit_net._rpc.http2.state import CLIENT, SERVER, ConnectionPhase, ConnectionState, Move
+from orbit_net._rpc.http2.stream import Phase
 from orbit_net.errors import LocalProtocolError, RemoteProtocolError
 
 TABLES = [pytest.param(True, CLIENT, id="client"), pytest.param(False, SERVER, id="server")]

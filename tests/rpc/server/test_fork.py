@@ -127,7 +127,7 @@ with idle_child():
 def test_child_counts_from_zero_even_if_another_thread_held_the_locks():
     program = """
 from orbit_net._base.observe.observation import _changing
-from orbit_net.telemetry.cells import COUNTING
+from orbit_net.telemetry.registry import COUNTING
 from orbit_net.telemetry.metrics import Metrics
 from support.blocking import serving
 

@@ -13,7 +13,7 @@ import anyio
 import pytest
 from anyio.abc import SocketAttribute
 
-from orbit_net._rpc.server.restarts import Restarts
+from orbit_net._rpc.server.supervisor import Restarts
 from orbit_net._rpc.transport.address import TcpAddress, UnixAddress
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError

@@ -6,7 +6,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from orbit_net._rpc.server.workers import _MAX_IDLE, Workers
+from orbit_net._rpc.server.server import _MAX_IDLE, HandlerPool
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import current_call
 from orbit_net.status import Status
@@ -54,7 +54,7 @@ class Job:
 async def workers():
     """Workers in a task group of their own."""
     async with anyio.create_task_group() as tasks:
-        yield Workers(tasks)
+        yield HandlerPool(tasks)
         tasks.cancel_scope.cancel()
 
 
@@ -122,7 +122,7 @@ async def test_the_end_of_the_group(resting):
     """Jobs that were handed in and not begun when the group is cancelled are closed, with new and resting workers."""
     job = Job(anyio.sleep_forever)
     async with anyio.create_task_group() as tasks:
-        workers = Workers(tasks)
+        workers = HandlerPool(tasks)
         if resting:
             other = Job()
             workers.submit(other)

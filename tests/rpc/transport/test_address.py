@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
-from orbit_net._rpc.client.resolver.targets import resolver_for
+from orbit_net._rpc.client.resolver.registry import resolver_for
 from orbit_net._rpc.transport.proxy import ENVIRONMENT, choose_proxy
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.client import Channel

@@ -120,7 +120,7 @@ async def test_a_peer_that_says_goaway_and_stays(link):
 
 async def test_a_peer_that_reads_nothing(link, monkeypatch):
     """Neither does it wait for ever for its last bytes to leave."""
-    monkeypatch.setattr("orbit_net._rpc.transport.upkeep._FLUSH", 0.05)
+    monkeypatch.setattr("orbit_net._rpc.transport.connection_timers._FLUSH", 0.05)
     made = link(client=False)
     await made.peer.begin()
     await until(lambda: made.connection.ready)

@@ -8,7 +8,7 @@ import pytest
 from hyperframe.frame import GoAwayFrame, HeadersFrame, PingFrame
 
 from orbit_net._rpc.http2 import HeaderTemplate, KeepaliveSettings, LifeSettings, ServerKeepaliveSettings
-from orbit_net._rpc.transport.upkeep import Upkeep
+from orbit_net._rpc.transport.connection_timers import ConnectionTimers
 from orbit_net.net import Connection, UpkeepSettings
 from orbit_net.testing import virtual_time
 from support.memory import memory_pair
@@ -83,8 +83,8 @@ async def test_only_the_reader_stays(resting, client):
 
 async def test_a_call_ends_the_rest_of_a_client(resting, monkeypatch):
     """Its headers leave at once, and what looks after the connection has not the context of the call."""
-    seen, act = [], Upkeep.act
-    monkeypatch.setattr(Upkeep, "act", lambda self, now: seen.append(whose.get()) or act(self, now))
+    seen, act = [], ConnectionTimers.act
+    monkeypatch.setattr(ConnectionTimers, "act", lambda self, now: seen.append(whose.get()) or act(self, now))
     one = await resting(client=True)
     for number in (1, 3):
         whose.set("a caller's")

@@ -6,7 +6,7 @@ import os
 import anyio
 import pytest
 
-from orbit_net._rpc.transport.tlscontext import signature
+from orbit_net._rpc.transport.credentials import signature
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import Credentials, TlsConfig, tls_for

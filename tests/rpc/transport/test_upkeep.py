@@ -14,7 +14,7 @@ from orbit_net._rpc.http2 import (
     ServerKeepaliveSettings,
     WireSettings,
 )
-from orbit_net._rpc.transport.upkeep import Upkeep
+from orbit_net._rpc.transport.connection_timers import ConnectionTimers
 from orbit_net.net import Connection, UpkeepSettings
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
@@ -250,7 +250,7 @@ async def test_a_process_that_stood_still_reads_before_it_judges(chunks, begun):
 @pytest.mark.parametrize("begun", [False, True])
 async def test_last_words_after_a_stall_of_our_own(begun, monkeypatch):
     """A GOAWAY that had no turn in its time still leaves: the time was not the peer's."""
-    monkeypatch.setattr("orbit_net._rpc.transport.upkeep._FLUSH", 0.01)
+    monkeypatch.setattr("orbit_net._rpc.transport.connection_timers._FLUSH", 0.01)
     ours, theirs = memory_pair()
     peer = RawPeer(theirs)
     async with theirs, anyio.create_task_group() as tasks:
@@ -276,8 +276,8 @@ async def test_settings_without_an_acknowledgement(link):
 @pytest.mark.parametrize("client", [False, True])
 async def test_an_idle_connection_sleeps(link, client, monkeypatch):
     """Once it is settled nothing wakes it but what the peer says, and that only for a short time."""
-    looks, act = [], Upkeep.act
-    monkeypatch.setattr(Upkeep, "act", lambda self, now: looks.append(now) or act(self, now))
+    looks, act = [], ConnectionTimers.act
+    monkeypatch.setattr(ConnectionTimers, "act", lambda self, now: looks.append(now) or act(self, now))
     connection, peer = link(client=client, keepalive=KeepaliveSettings() if client else SERVER)
     await started(connection, peer)
     await anyio.sleep(60)

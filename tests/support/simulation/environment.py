@@ -16,7 +16,7 @@ from anyio._backends._asyncio import CancelScope
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.user_errors import raised_by
-from orbit_net._cluster.raft.writer_thread import WriterThread
+from orbit_net._cluster.raft.storage_writer import WriterThread
 
 __all__ = ["environment"]
 

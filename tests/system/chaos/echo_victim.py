@@ -19,7 +19,8 @@ class Victim(Echo):
 
 async def main():
     """Serve with the default limits, but for the times, which are short."""
-    from orbit_net._rpc.transport import connection, upkeep
+    from orbit_net._rpc.transport import connection
+    from orbit_net._rpc.transport import connection_timers as upkeep
 
     connection._STALL, upkeep._FLUSH = 2.0, 1.0
     patience = PatienceSettings(handshake=1.5, frame=1.5, acknowledgement=2.5, stall=1.5)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._tools.cli.cluster.census import Census
+from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net.proto.orbit.node import MemberReport, NodePhase
 from support.operators import report
 
@@ -12,7 +12,7 @@ FIRST, SECOND, THIRD = (f"10.0.0.{number}:7001" for number in (1, 2, 3))
 @pytest.fixture
 def census():
     """A census that was told of one node, which has answered and named two others."""
-    found = Census([FIRST], 0.0)
+    found = NodeList([FIRST], 0.0)
     found.hear(FIRST, report("node-1"), 1.0)
     return found
 
@@ -30,7 +30,7 @@ def test_one_node_tells_of_the_others(census):
 
 def test_who_has_left_is_not_asked():
     """And neither is what is no address of a host."""
-    census = Census([FIRST], 0.0)
+    census = NodeList([FIRST], 0.0)
     addresses = {"a": "unix:/run/docker.sock", "b": "", "c": "evil\x1b[2J", "d": "https://10.0.0.4:443", "e": SECOND}
     members = [MemberReport(node_id=name, address=address, status="ACTIVE") for name, address in addresses.items()]
     members.append(MemberReport(node_id="f", address=THIRD, status="STOPPED"))
@@ -40,7 +40,7 @@ def test_who_has_left_is_not_asked():
 
 def test_there_is_a_limit():
     """A report can name any number of addresses."""
-    census = Census([FIRST], 0.0)
+    census = NodeList([FIRST], 0.0)
     members = [MemberReport(node_id=f"n{one}", address=f"10.1.{one >> 8}.{one & 255}:1") for one in range(5_000)]
     census.hear(FIRST, report("node-1", members=members), 1.0)
     assert len(census) == 500
@@ -48,7 +48,7 @@ def test_there_is_a_limit():
 
 def test_a_node_with_two_names_is_one(census):
     """The user says localhost, the directory has the address."""
-    both = Census(["localhost:7001", SECOND], 0.0)
+    both = NodeList(["localhost:7001", SECOND], 0.0)
     both.hear(SECOND, report("node-2"), 1.0)
     assert FIRST in both.targets
     both.hear("localhost:7001", report("node-1"), 1.0)
@@ -58,7 +58,7 @@ def test_a_node_with_two_names_is_one(census):
 
 def test_two_nodes_with_one_name_are_two():
     """That is a mistake to be seen, and their addresses differ."""
-    census = Census([FIRST, SECOND], 0.0)
+    census = NodeList([FIRST, SECOND], 0.0)
     census.hear(FIRST, report("node-1"), 1.0)
     census.hear(SECOND, report("node-1", address=SECOND), 1.0)
     assert names(census)[:2] == ["node-1", "node-1"]

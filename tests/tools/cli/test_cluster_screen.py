@@ -7,8 +7,8 @@ from dataclasses import asdict, replace
 import pytest
 from rich.console import Console
 
-from orbit_net._tools.cli.cluster.census import Census
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
+from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
@@ -21,7 +21,7 @@ TARGETS = [f"10.0.0.{number}:7001" for number in (1, 2, 3)]
 
 def cluster(*later, first=None):
     """Return a census that has heard three nodes, and some of them again."""
-    census = Census(TARGETS, 0.0)
+    census = NodeList(TARGETS, 0.0)
     for number, target in enumerate(TARGETS, 1):
         census.hear(target, report(f"node-{number}", **(first or {})), 1.0)
     for one in later:
@@ -85,7 +85,7 @@ def test_a_node_that_has_just_begun():
     """All that it counts is nothing yet, which is not the same as not known."""
     nothing = {name: [] for name in ("methods", "actors", "links", "members")}
     fresh = report("node-1", raft=RaftReport(), transactions=TransactionReport(), **nothing)
-    census = Census(TARGETS[:1], 0.0)
+    census = NodeList(TARGETS[:1], 0.0)
     census.hear(TARGETS[0], fresh, 1.0)
     found = cells(census, "node-1")
     assert [found[title] for title in ("TERM", "TO APPLY", "IN DOUBT", "ACTORS")] == ["0", "0", "0", "0"]
@@ -124,7 +124,7 @@ def test_what_is_wrong_is_said():
 
 def test_a_node_that_was_never_heard():
     """How long it has been silent is not known, but for how long it was asked."""
-    census = Census(TARGETS[:1], 10.0)
+    census = NodeList(TARGETS[:1], 10.0)
     census.miss(TARGETS[0], "refused", 11.0)
     assert shown(census, now=15.0)[-1].endswith("no answer in 5 s of asking: refused")
     assert text_of(node_screen(census.find(TARGETS[0]), 15.0))[0].endswith("no answer in 5 s of asking: refused")
@@ -168,7 +168,7 @@ def test_nothing_that_a_node_says_acts_on_the_terminal():
     for member in evil.members:
         member.address = member.status = EVIL
         member.actor_types = [EVIL]
-    census = Census(TARGETS[:1], 0.0)
+    census = NodeList(TARGETS[:1], 0.0)
     doubt = OpenTransactionReport(transaction_id=EVIL, coordinator=EVIL, phase=EVIL, actors=[EVIL])
     census.hear(TARGETS[0], evil, 1.0, [doubt])
     census.hear(TARGETS[0], replace(evil, uptime=11.0), 1.0, [doubt])
@@ -242,7 +242,7 @@ def test_a_picture_fills_the_terminal():
 def test_the_chosen_row_is_on_the_screen():
     """However many nodes there are."""
     targets = [f"10.0.1.{number}:1" for number in range(100)]
-    screen = cluster_screen(overview(Census(targets, 0.0), 3.0))
+    screen = cluster_screen(overview(NodeList(targets, 0.0), 3.0))
     for target in (targets[0], targets[50], targets[99]):
         assert any(target in line for line in painted(Picture(screen, "", chosen=target)))
 

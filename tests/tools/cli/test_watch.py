@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._tools.cli.cluster import Census
+from orbit_net._tools.cli.cluster import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.picture import table_lines
 from orbit_net._tools.cli.cluster.watch import ClusterWatch
@@ -22,7 +22,7 @@ class Watching:
     """Runs a watch for as long as it is entered."""
 
     def __init__(self, *targets, patience=HANG):
-        self.census = Census(targets, anyio.current_time())
+        self.census = NodeList(targets, anyio.current_time())
         self._watch = ClusterWatch(self.census, Channel, interval=0.01, patience=patience)
 
     async def __aenter__(self):

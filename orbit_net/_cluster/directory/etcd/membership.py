@@ -12,7 +12,6 @@ import anyio
 
 from orbit_net._cluster.directory.etcd.client import first_pair, revision_of
 from orbit_net._cluster.directory.etcd.keys import Member, write_member
-from orbit_net._cluster.directory.etcd.wall_clock import WallClock
 from orbit_net._cluster.directory.incarnation import Incarnation
 from orbit_net.errors import LeaseExpired, OrbitError
 from orbit_net.model import NodeLease, NodeStatus
@@ -23,8 +22,27 @@ if TYPE_CHECKING:
     from orbit_net._cluster.directory.etcd.client import EtcdClient
     from orbit_net.model import NodeCapabilities, NodeInfo
 
-
 _log: Final = logging.getLogger("orbit_net.directory")
+
+
+_NOTICED: Final = 1.0
+"""Seconds: a time service that only corrects a clock moves it by far less between two looks."""
+
+
+class WallClock:
+    """Compares the time of day with a clock that nobody sets."""
+
+    __slots__ = ("_ahead",)
+
+    def __init__(self, wall: float, steady: float) -> None:
+        self._ahead = wall - steady
+
+    def step(self, wall: float, steady: float) -> float:
+        """Return by how many seconds the time of day was set since the last look; 0 where it only went on."""
+        before, self._ahead = self._ahead, wall - steady
+        step = self._ahead - before
+        return step if abs(step) >= _NOTICED else 0.0
+
 
 _MARGIN: Final = 0.1
 """Share of a lease that is not counted on: clocks go differently, and the last method has to come to its end."""

@@ -6,7 +6,7 @@ import time
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.lru import Recent
+from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.client import first_pair, revision_of
 from orbit_net._cluster.directory.etcd.fencing import decode_offset, raised_offset
 from orbit_net._cluster.directory.etcd.keys import decode_owner, place, read_claim, release
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from orbit_net._cluster.directory.etcd.client import EtcdClient
-    from orbit_net._cluster.directory.etcd.complaints import Complaints
+    from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog
     from orbit_net._cluster.directory.etcd.keys import Keys
     from orbit_net._cluster.directory.etcd.roster import Roster
     from orbit_net._cluster.directory.incarnation import Incarnation
@@ -47,7 +47,7 @@ class Ownership:
         keys: Keys,
         members: Roster,
         sync: Callable[[], Awaitable[object]],
-        complaints: Complaints,
+        complaints: InvalidValueLog,
         *,
         placement: Placement | None,
         most: int,
@@ -58,7 +58,7 @@ class Ownership:
         self._sync = sync
         self._complaints = complaints
         self._placement = placement
-        self._owners: Recent[AddressableReference, tuple[NodeId, int]] = Recent(most)
+        self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(most)
         self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # those of which it is not known that they have happened
         self._level = 0  # the highest level of fencing tokens that was read

@@ -11,7 +11,7 @@ from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._cluster.directory.etcd.client import EtcdClient, end_of, first_pair, revision_of
-from orbit_net._cluster.directory.etcd.complaints import Complaints
+from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog
 from orbit_net._cluster.directory.etcd.keys import Keys
 from orbit_net._cluster.directory.etcd.membership import Membership
 from orbit_net._cluster.directory.etcd.ownership import Ownership
@@ -79,7 +79,7 @@ class EtcdNodeResolver(Openable):
         self.settings = self._client.settings
         self._namespace = namespace
         self._keys = Keys(self.settings.prefix, namespace)
-        complaints = Complaints()
+        complaints = InvalidValueLog()
         self._members = Roster(self._keys, complaints, self._member_changed)
         self._ownership = Ownership(
             self._client,

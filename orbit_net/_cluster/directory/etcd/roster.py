@@ -11,7 +11,7 @@ from orbit_net.model import NodeStatus
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
-    from orbit_net._cluster.directory.etcd.complaints import Complaints
+    from orbit_net._cluster.directory.etcd.invalid_values import InvalidValueLog
     from orbit_net._cluster.directory.etcd.keys import Keys, Member
     from orbit_net.model import NodeId
     from orbit_net.proto.mvccpb import KeyValue
@@ -23,7 +23,7 @@ class Roster:
     News come by several ways and may overtake each other; the revisions say which is the younger.
     """
 
-    def __init__(self, keys: Keys, complaints: Complaints, changed: Callable[[Member, NodeStatus], None]) -> None:
+    def __init__(self, keys: Keys, complaints: InvalidValueLog, changed: Callable[[Member, NodeStatus], None]) -> None:
         self.types: set[str] = set()
         """The actor types that a member has hosted so far."""
         self._keys = keys

@@ -9,9 +9,9 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
     Seconds,
     WholeSeconds,
-    bad,
     duration,
     instance,
+    invalid_argument,
     seconds,
     settle,
     whole_seconds,
@@ -46,11 +46,11 @@ class EtcdSettings:
     def __post_init__(self) -> None:
         prefix: Any = self.prefix
         if not isinstance(prefix, str) or not prefix.startswith("/") or prefix.endswith("/"):
-            raise bad("EtcdSettings.prefix", prefix, "text that begins and does not end with '/'")
+            raise invalid_argument("EtcdSettings.prefix", prefix, "text that begins and does not end with '/'")
         settle(self, "timeout", "try_timeout", "pause")
         lease = duration("EtcdSettings.lease", self.lease)
         if not lease.is_integer():
-            raise bad("EtcdSettings.lease", self.lease, "whole seconds, for etcd counts in them")
+            raise invalid_argument("EtcdSettings.lease", self.lease, "whole seconds, for etcd counts in them")
         object.__setattr__(self, "lease", int(lease))
         wholes(self, "max_cached")
         instance("EtcdSettings.channel", self.channel, ChannelSettings, optional=False)

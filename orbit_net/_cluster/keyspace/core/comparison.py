@@ -12,7 +12,7 @@ from orbit_net.proto.mvccpb import KeyValue
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net._cluster.keyspace.core.mvcc import MvccStore
     from orbit_net.proto.etcdserverpb import Compare
 
 
@@ -32,7 +32,7 @@ _FIELDS: Final = {
 _ABSENT: Final = KeyValue()
 
 
-def holds(versions: Versions, compare: Compare) -> bool:
+def holds(versions: MvccStore, compare: Compare) -> bool:
     """Whether a condition holds for every key of its range.
 
     Of keys that are not there, all numbers are 0; they have no value, and nothing that is said of it is true.

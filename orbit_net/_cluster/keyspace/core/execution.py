@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.comparison import holds
+from orbit_net._cluster.keyspace.core.errors import KEY_NOT_FOUND
 from orbit_net._cluster.keyspace.core.key_range import bounds
+from orbit_net._cluster.keyspace.core.mvcc import STEP
 from orbit_net._cluster.keyspace.core.range_query import read_range
-from orbit_net._cluster.keyspace.core.refusals import KEY_NOT_FOUND
-from orbit_net._cluster.keyspace.core.versions import STEP
 from orbit_net.proto.etcdserverpb import (
     DeleteRangeResponse,
     PutResponse,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
 
     from orbit_net._cluster.keyspace.core.leases import Leases
-    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net._cluster.keyspace.core.mvcc import MvccStore
     from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 
 
@@ -48,10 +48,10 @@ def complete(steps: Steps[Result]) -> Result:
 class Execution:
     """Does what requests say to ``versions`` and ``leases``; nothing is done of one that is refused.
 
-    What it does is left open: :meth:`Versions.commit` makes a revision of it.
+    What it does is left open: :meth:`MvccStore.commit` makes a revision of it.
     """
 
-    def __init__(self, versions: Versions, leases: Leases) -> None:
+    def __init__(self, versions: MvccStore, leases: Leases) -> None:
         self._versions = versions
         self._leases = leases
 

@@ -9,12 +9,12 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
 from orbit_net._cluster.keyspace.core.commands import decode_request
+from orbit_net._cluster.keyspace.core.errors import LEASE_NOT_FOUND
 from orbit_net._cluster.keyspace.core.execution import Execution, complete
 from orbit_net._cluster.keyspace.core.leases import Leases
+from orbit_net._cluster.keyspace.core.mvcc import STEP, MvccStore
 from orbit_net._cluster.keyspace.core.range_query import read_range
-from orbit_net._cluster.keyspace.core.refusals import LEASE_NOT_FOUND
 from orbit_net._cluster.keyspace.core.snapshot import read_parts, write_parts
-from orbit_net._cluster.keyspace.core.versions import STEP, Versions
 from orbit_net.proto.etcdserverpb import (
     CompactionRequest,
     CompactionResponse,
@@ -68,7 +68,7 @@ class Keyspace:
     """
 
     def __init__(self) -> None:
-        self.versions = Versions()
+        self.versions = MvccStore()
         self.leases = Leases()
         self._observers: tuple[KeyspaceObserver, ...] = ()
         self._execution = Execution(self.versions, self.leases)
@@ -178,7 +178,7 @@ class Keyspace:
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
         """Replace everything, at once when all is there. Raises :class:`DecodeError` for what is no snapshot."""
-        versions, leases = Versions(), Leases()
+        versions, leases = MvccStore(), Leases()
         yield from read_parts(pieces, versions, leases)
         before, self.versions = self.versions, versions
         self.leases = leases

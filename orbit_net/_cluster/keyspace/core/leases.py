@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.refusals import LEASE_EXISTS, LEASE_NOT_FOUND
-from orbit_net._cluster.keyspace.core.versions import STEP
+from orbit_net._cluster.keyspace.core.errors import LEASE_EXISTS, LEASE_NOT_FOUND
+from orbit_net._cluster.keyspace.core.mvcc import STEP
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net._cluster.keyspace.core.mvcc import MvccStore
     from orbit_net.proto.etcdserverpb import RangeRequest
 
 
@@ -31,7 +31,7 @@ _SORTED_BY: Final[dict[RangeRequestSortTarget, Callable[[KeyValue], Any]]] = {
 }
 
 
-def read_range(versions: Versions, request: RangeRequest) -> RangeResponse:
+def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
     """Read; raises :class:`GRPCError` for a revision that cannot be read.
 
     What the present command has changed counts, unless a revision is asked for.

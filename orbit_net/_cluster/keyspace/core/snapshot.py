@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from orbit_net._cluster.keyspace.core.leases import Leases
-    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net._cluster.keyspace.core.mvcc import MvccStore
     from orbit_net.proto.mvccpb import KeyValue
 
 
@@ -25,7 +25,7 @@ _LENGTH: Final = 4
 _codec: Final = Codec()
 
 
-def write_parts(versions: Versions, leases: Leases) -> Iterator[bytes]:
+def write_parts(versions: MvccStore, leases: Leases) -> Iterator[bytes]:
     """Return the parts of what is there now; it may change while they are drawn."""
     head = SnapshotPart(revision=versions.revision, compacted=versions.compacted)
     return _parts(head, versions.keys.freeze(), versions.changes.copy(), leases.seconds.copy())
@@ -80,7 +80,7 @@ def _framed(part: SnapshotPart) -> bytes:
     return len(data).to_bytes(_LENGTH, "little") + data
 
 
-def read_parts(pieces: Iterator[bytes], versions: Versions, leases: Leases) -> Iterator[None]:
+def read_parts(pieces: Iterator[bytes], versions: MvccStore, leases: Leases) -> Iterator[None]:
     """Fill an empty store, a little in each step. Raises :class:`DecodeError` for what is no snapshot, or cut."""
     begun = False
     for part in _unframed(pieces):
@@ -126,7 +126,7 @@ def _unframed(pieces: Iterator[bytes]) -> Iterator[SnapshotPart]:
             del waiting[:end]
 
 
-def _load(part: SnapshotPart, versions: Versions, leases: Leases) -> None:
+def _load(part: SnapshotPart, versions: MvccStore, leases: Leases) -> None:
     for lease in part.leases:
         leases.grant(lease.id, lease.ttl)
     for pair in part.keys:

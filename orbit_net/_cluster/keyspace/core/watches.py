@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, TypeVar
 
 from orbit_net._cluster.keyspace.core.changes import keys_of
 from orbit_net._cluster.keyspace.core.key_range import bounds
-from orbit_net._cluster.keyspace.core.versions import STEP
+from orbit_net._cluster.keyspace.core.mvcc import STEP
 from orbit_net.proto.etcdserverpb import WatchCreateRequestFilterType
 from orbit_net.proto.mvccpb import Event, EventEventType, KeyValue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from orbit_net._cluster.keyspace.core.versions import Versions
+    from orbit_net._cluster.keyspace.core.mvcc import MvccStore
     from orbit_net.proto.etcdserverpb import WatchCreateRequest
 
 
@@ -52,7 +52,7 @@ class Watch:
             self.behind = True
             self.wake(self)
 
-    def changes(self, versions: Versions, revision: int) -> Sequence[KeyValue]:
+    def changes(self, versions: MvccStore, revision: int) -> Sequence[KeyValue]:
         """Return the changes of a revision that may concern this watch."""
         changes = versions.changes.get(revision, ())
         if len(changes) > STEP and not self.request.range_end and revision > versions.compacted:
@@ -61,7 +61,7 @@ class Watch:
             return [pair if pair.version else KeyValue(key=key, mod_revision=revision) for pair in found]
         return changes
 
-    def events(self, versions: Versions, changes: Iterable[KeyValue]) -> Iterator[Event]:
+    def events(self, versions: MvccStore, changes: Iterable[KeyValue]) -> Iterator[Event]:
         """Yield the events that this watch wants of ``changes``."""
         start, end = self.span
         for pair in changes:

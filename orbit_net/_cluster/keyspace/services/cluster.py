@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.refusals import BAD_URLS, MEMBER_NOT_FOUND, NOT_LEARNER
+from orbit_net._cluster.keyspace.core.errors import BAD_URLS, MEMBER_NOT_FOUND, NOT_LEARNER
 from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.keyspace.services.guard import Guarded
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import (

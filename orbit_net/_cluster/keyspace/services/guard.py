@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.refusals import NOT_STARTED, STOPPED, TIMED_OUT
-from orbit_net._cluster.keyspace.leader_route import SENT_ON
+from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
+from orbit_net._cluster.keyspace.forwarding import SENT_ON
 from orbit_net._cluster.raft.consensus import check_running
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.keyspace.core.errors import NO_SPACE
 from orbit_net._cluster.keyspace.core.key_range import bounds
-from orbit_net._cluster.keyspace.core.refusals import NO_SPACE
 from orbit_net._cluster.keyspace.core.request_checks import check_key, check_put, check_txn, operations_of
 from orbit_net._cluster.keyspace.services.guard import Guarded
 from orbit_net.proto.etcdserverpb.services import KvBase, KvStub
@@ -15,7 +15,7 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import (

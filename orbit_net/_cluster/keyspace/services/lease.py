@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.keyspace.core.refusals import LEASE_TOO_LONG, TIMED_OUT
+from orbit_net._cluster.keyspace.core.errors import LEASE_TOO_LONG, TIMED_OUT
 from orbit_net._cluster.keyspace.services.guard import Guarded
 from orbit_net._rpc.server.call import outside_stream_limit
 from orbit_net.proto.etcdserverpb import (
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.lessor import Lessor
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard

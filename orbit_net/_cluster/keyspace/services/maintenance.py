@@ -8,7 +8,7 @@ from anyio.lowlevel import checkpoint
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.backup import with_checksum
-from orbit_net._cluster.keyspace.core.refusals import BAD_TRANSFEREE, NO_LEADER
+from orbit_net._cluster.keyspace.core.errors import BAD_TRANSFEREE, NO_LEADER
 from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.keyspace.services.guard import Guarded
 from orbit_net.errors import ProposalDropped
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import (

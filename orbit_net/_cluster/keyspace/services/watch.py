@@ -12,8 +12,8 @@ from orbit_net.proto.etcdserverpb.services import WatchBase
 if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
     from orbit_net._cluster.keyspace.core.watches import Watches
-    from orbit_net._cluster.keyspace.leader_news import LeaderNews
-    from orbit_net._cluster.keyspace.leader_route import LeaderRoute
+    from orbit_net._cluster.keyspace.forwarding import LeaderRoute
+    from orbit_net._cluster.keyspace.leader_watch import LeaderNews
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import WatchRequest, WatchResponse

@@ -12,9 +12,9 @@ import anyio
 import anyio.lowlevel
 from anyio import to_thread
 
-from orbit_net._base.aio.gather import together
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.lru import Recent
+from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.node.homes.core import MEMORY, HomesCore, Record, names, shards_of
 from orbit_net._cluster.node.homes.encoding import view_from_proto, view_to_proto
@@ -98,8 +98,8 @@ class HomeDirectory:
         self._failure: str | None = None
         self._disagreement: str | None = None
         self._pending: str | None = f"{node.key} is starting"
-        self._routes: Recent[AddressableReference, NodeId] = Recent(_CACHED)
-        self._local: Recent[AddressableReference, bool] = Recent(_CACHED)
+        self._routes: BoundedDict[AddressableReference, NodeId] = BoundedDict(_CACHED)
+        self._local: BoundedDict[AddressableReference, bool] = BoundedDict(_CACHED)
 
     def guard(self, transactions: TransactionNode) -> None:
         """Take control of the state of this node's transactions."""
@@ -212,7 +212,7 @@ class HomeDirectory:
             if view != self._view or now >= until or not self.verified or self.core.difference(node):
                 due.append((node,))
         if due:
-            await together(self.exchange, due)
+            await gather(self.exchange, due)
         self._checked = True
         await self.update()
 

@@ -13,7 +13,7 @@ import anyio.lowlevel
 from anyio import to_thread
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.node.homes.core import merge_states, names
 from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
 from orbit_net._cluster.raft.state_machine import is_incremental
@@ -176,7 +176,7 @@ class HomesService(HomesServiceBase):
 
     async def resume_moves(self) -> None:
         """Finish a move that was interrupted, until cancelled."""
-        gate = LogGate(OUTAGE)
+        gate = LogRateLimiter(OUTAGE)
         while True:
             await anyio.sleep(_RETRY)
             try:

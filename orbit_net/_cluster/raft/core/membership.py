@@ -21,7 +21,7 @@ class Membership:
     majority of ``outgoing`` have to agree. ``learners`` receive the log and count for nothing;
     ``next_learners`` are voters still, and learners after the joint change. ``addresses`` are pairs
     of a member and where it is reached, for the transport; the core does not look at them. ``cluster`` is the number
-    of the cluster, see :class:`~orbit_net._cluster.raft.core.kinship.Kinship`; leaders put it in.
+    of the cluster, see :class:`~orbit_net._cluster.raft.core.cluster_id.ClusterId`; leaders put it in.
     """
 
     voters: frozenset[str] = frozenset()

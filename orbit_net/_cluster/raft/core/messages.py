@@ -62,7 +62,7 @@ class Entry:
 class HardState:
     """What must survive a restart beside the log (figure 2, *persistent state*).
 
-    ``newcomer``: the log may be younger than the cluster, see :class:`~orbit_net._cluster.raft.core.promises.Promises`.
+    ``newcomer``: the log may be younger than the cluster, see :class:`QuorumEligibility`.
     """
 
     term: int = 0
@@ -106,8 +106,8 @@ class VoteRequest:
     """RequestVote (figure 2). ``pre_vote``: would you vote for me in ``term``? Nobody changes its term for it.
 
     ``transfer``: the leader itself has asked for this election, so its lease does not count (thesis §3.10).
-    ``context`` is repeated in the answer. For ``keeps_log`` see :class:`Promises`, for
-    ``claim`` :class:`~orbit_net._cluster.raft.core.kinship.Kinship`.
+    ``context`` is repeated in the answer. For ``keeps_log`` see :class:`QuorumEligibility`, for
+    ``claim`` :class:`~orbit_net._cluster.raft.core.cluster_id.ClusterId`.
     """
 
     term: int
@@ -132,7 +132,7 @@ class VoteRequest:
 class VoteResponse:
     """The answer to :class:`VoteRequest`. A granted pre-vote has the term that was asked for.
 
-    For ``keeps_log`` and ``newcomer`` see :class:`Promises`; ``claim`` is that of the
+    For ``keeps_log`` and ``newcomer`` see :class:`QuorumEligibility`; ``claim`` is that of the
     request if it is right. ``has_log`` tells a candidate with an empty log that the voter's is not empty.
     """
 

@@ -10,16 +10,15 @@ Sections (§) are those of Ongaro and Ousterhout's paper, in the extended versio
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core.bootstrap import Bootstrap
+from orbit_net._cluster.raft.core.cluster_id import ClusterId
 from orbit_net._cluster.raft.core.config import CoreConfig
-from orbit_net._cluster.raft.core.election_timer import ElectionTimer
-from orbit_net._cluster.raft.core.electorate import Electorate
-from orbit_net._cluster.raft.core.kinship import Kinship
-from orbit_net._cluster.raft.core.log_agreement import install, match_entries
+from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
+from orbit_net._cluster.raft.core.log import install, match_entries
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -32,23 +31,144 @@ from orbit_net._cluster.raft.core.messages import (
     Ready,
     Role,
     Snapshot,
+    TimeoutNow,
     VoteRequest,
     VoteResponse,
 )
-from orbit_net._cluster.raft.core.progress import Progress
-from orbit_net._cluster.raft.core.promises import Promises
 from orbit_net._cluster.raft.core.quorum import Verdict
 from orbit_net._cluster.raft.core.read_only import ReadQueue, Rounds
-from orbit_net._cluster.raft.core.refusals import Refusals
-from orbit_net._cluster.raft.core.replicator import Replicator
-from orbit_net._cluster.raft.core.succession import Succession
+from orbit_net._cluster.raft.core.rejected_messages import RejectedMessages
+from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
 from orbit_net.errors import NotLeader, ProposalDropped
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from random import Random
 
     from orbit_net._cluster.raft.core.log import RaftLog
     from orbit_net._cluster.raft.core.membership import Membership
+
+
+class LeadershipTransfer:
+    """What ``node`` has heard of it, or has said as the leader.
+
+    Who hears a leader votes for nobody, but for the one to whom that leader hands over. A candidate says of itself that
+    it is the one; whoever believed that would depose any leader by it. So the leader tells everybody.
+    """
+
+    __slots__ = ("_heir", "_node")
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._heir = 0, ""  # the term of the leader, and who stands in the next one
+
+    def begin(self, term: int, heir: str, members: Iterable[str]) -> list[TimeoutNow]:
+        """Return what the leader of ``term`` tells the ``members``."""
+        self._heir = term, heir
+        return [TimeoutNow(term, self._node, member, successor=heir) for member in sorted(members)]
+
+    def hear(self, message: TimeoutNow) -> bool:
+        """Take note of what the leader says; return whether it is this node that has to stand."""
+        heir = message.successor or message.target
+        self._heir = message.term, heir
+        return heir == self._node
+
+    def includes(self, request: VoteRequest) -> bool:
+        """Whether that is the candidacy that the leader has asked for."""
+        return request.transfer and self._heir == (request.term - 1, request.sender)
+
+    def __repr__(self) -> str:
+        return f"<Succession: {self._heir[1] or 'nobody'} after term {self._heir[0]}>"
+
+
+_CANDIDACY: Final = 2
+"""Answers that a candidate needs time for, one after the other: to its pre-vote, and to its vote."""
+_FORGETTING: Final = 0.9
+_MOST: Final = 20.0
+"""How much longer than they were set timeouts may become. A node that was asked and stood still answers an hour later:
+that is no reason to be without a leader for three."""
+_FORSAKEN: Final = 20
+"""Shortest election timeouts without a leader: even slow disks and links have one again by then."""
+
+
+class ElectionTimer:
+    """Counts ticks since the leader was heard, a vote was granted, or the leader looked for its majority (§5.2).
+
+    Timeouts suit the network and the disks they were set for. Where an answer to a candidate takes longer, nobody would
+    ever be elected: each candidacy ends before the votes are there. So what answers took stretches the timeouts.
+    """
+
+    def __init__(self, config: CoreConfig, random: Random) -> None:
+        self.elapsed = 0
+        self._config = config
+        self._random = random
+        self._clock = 0
+        self._led = 0  # when there was a leader last
+        # A vote refused before the crash must stay refused: a lease may still count on it.
+        self._leased_until = config.election_ticks if config.lease_reads else 0
+        self._slowest = 0.0  # ticks that an answer took, of late
+        self._timeout = self._draw()
+
+    def _draw(self) -> int:
+        config = self._config
+        return round(self._stretch * (config.election_ticks + self._random.randrange(config.election_spread)))
+
+    @property
+    def _stretch(self) -> float:
+        return min(_MOST, max(1.0, _CANDIDACY * self._slowest / self._config.election_ticks))
+
+    def stamp(self) -> int:
+        """Return what a candidate writes on its question, and gets back with the answer."""
+        return self._clock + 1
+
+    def measure(self, stamp: int) -> None:
+        """Learn from an answer, however late it is. 0 is one that does not say."""
+        if 0 < stamp <= self._clock + 1:
+            self._slowest = max(self._clock + 1.0 - stamp, _FORGETTING * self._slowest)
+
+    def tick(self, *, leads: bool) -> None:
+        """Let one unit of time pass; ``leads`` tells whether this node is the leader."""
+        self._clock += 1
+        self.elapsed += 1
+        if leads:
+            self._led = self._clock
+
+    def restart(self) -> None:
+        """Begin to wait anew, for another random time: who stood together now will hardly do so again."""
+        self.elapsed = 0
+        self._timeout = self._draw()
+
+    def hear_leader(self) -> None:
+        """Begin to wait anew, and remember that the leader may count on this node for a while."""
+        self.elapsed = 0
+        self._led = self._clock
+        if self._config.lease_reads:
+            self._leased_until = self._clock + self._config.election_ticks
+
+    @property
+    def expired(self) -> bool:
+        """Whether it is time to stand for election."""
+        return self.elapsed >= self._timeout
+
+    @property
+    def leased(self) -> bool:
+        """Whether a leader may answer reads because this node votes for nobody else (thesis §6.4.1)."""
+        return self._clock < self._leased_until
+
+    @property
+    def silent(self) -> bool:
+        """Whether a leader that was heard by nobody since has had time for it."""
+        return self.elapsed >= self._stretch * self._config.election_ticks
+
+    @property
+    def forsaken(self) -> bool:
+        """Whether there has been no leader for so long that something has to change."""
+        return self._clock - self._led >= _FORSAKEN * self._config.election_ticks
+
+    @property
+    def recent(self) -> bool:
+        """Whether the shortest election timeout has not passed yet."""
+        return self.elapsed < self._config.election_ticks
 
 
 @set_module("orbit_net.raft")
@@ -76,8 +196,8 @@ class RaftCore:
         self.progress: dict[str, Progress] = {}
         """The other members, and those that were just removed, while this node leads."""
         self.transferee: str | None = None
-        self.promises = Promises(self.config.trusted)
-        self.kinship, self.refusals = Kinship(log, random), Refusals()
+        self.promises = QuorumEligibility(self.config.trusted)
+        self.kinship, self.refusals = ClusterId(log, random), RejectedMessages()
         self._bootstrap = Bootstrap(self.config)
         self.now = 0.0
         """The time in ticks, by which a lease ages. A driver may set it: ticks stand still while the process does."""
@@ -85,7 +205,7 @@ class RaftCore:
         self._persisting: HardState | None = None  # what is on its way there
         self._votes: dict[str, bool] = {}
         self._forced = False  # this candidacy was asked for by the leader
-        self._succession = Succession(node_id)
+        self._succession = LeadershipTransfer(node_id)
         self._timer = ElectionTimer(self.config, random)
         self._since_heartbeat = 0
         self._uncommitted = 0  # bytes
@@ -93,7 +213,7 @@ class RaftCore:
         self._rounds = Rounds(self.config.election_ticks)
         self._lease_lost = False
         self._replicator = Replicator(node_id, self.term, log, self.progress, self.config)
-        self.electorate = Electorate(node_id, log, self.progress, self.promises, self.refusals, self.config)
+        self.electorate = ProgressTracker(node_id, log, self.progress, self.promises, self.refusals, self.config)
         self._dirty = False  # the leader may have something to send
         self._messages: list[Message] = []
         self._after_persist: list[Message] = []
@@ -106,7 +226,7 @@ class RaftCore:
         It is committed if an entry with this index *and this term* comes out of :meth:`ready`. Raises
         :class:`NotLeader`, or :class:`ProposalDropped` when the command is empty or larger than ``max_bytes``, when
         more than ``max_uncommitted`` bytes wait already, while leadership is being transferred, or when no majority
-        keeps a log (:class:`Promises`). Nothing was appended then.
+        keeps a log (:class:`QuorumEligibility`). Nothing was appended then.
         """
         self._require_leader(writes=True)
         size = len(command)
@@ -315,7 +435,7 @@ class RaftCore:
         log, self.progress = self.log, {}
         self._replicator = Replicator(self.id, self.term, log, self.progress, self.config)
         self.promises.newcomers = frozenset()
-        self.electorate = Electorate(self.id, log, self.progress, self.promises, self.refusals, self.config)
+        self.electorate = ProgressTracker(self.id, log, self.progress, self.promises, self.refusals, self.config)
         self._track_members()
         # §8: a no-op of the new term, which commits what earlier leaders left. The first one of all names the members:
         # whoever begins again with an empty log was not told of them, and could never stand. That entry carries

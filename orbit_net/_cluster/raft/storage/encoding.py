@@ -7,7 +7,7 @@ import struct
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json
-from orbit_net._base.validation import bad
+from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import Entry
 from orbit_net.errors import ConfigurationError, DecodeError
@@ -84,7 +84,7 @@ def _names(names: Any) -> frozenset[str]:
 def check_name(name: Any) -> str:
     """Return the name if a node can have it; raises :class:`ConfigurationError`."""
     if not isinstance(name, str) or len(name) > _LONGEST or not name.isprintable():
-        raise bad("the name of a node", name, f"printable text of {_LONGEST} characters at most")
+        raise invalid_argument("the name of a node", name, f"printable text of {_LONGEST} characters at most")
     NodeId.parse(name)
     return name
 
@@ -92,7 +92,9 @@ def check_name(name: Any) -> str:
 def _address(address: Any) -> str:
     # What it means is the transport's business. Text with blanks in it means nothing to any.
     if not isinstance(address, str) or len(address) > _LONGEST or not address.isprintable() or " " in address:
-        raise bad("the address of a node", address, f"printable text of {_LONGEST} characters at most, without blanks")
+        raise invalid_argument(
+            "the address of a node", address, f"printable text of {_LONGEST} characters at most, without blanks"
+        )
     return address
 
 

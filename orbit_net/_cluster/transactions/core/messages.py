@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._base.validation import Seconds, bad, seconds, settle
+from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
 from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference
@@ -178,7 +178,7 @@ def json_of(field: str, value: Any) -> str:
     try:
         return write_json(value)
     except (TypeError, ValueError) as error:
-        raise bad(field, value, f"a JSON value: {error}") from None
+        raise invalid_argument(field, value, f"a JSON value: {error}") from None
 
 
 @set_module("orbit_net.transactions")
@@ -197,7 +197,7 @@ class Prepare:
         object.__setattr__(self, "operations", tuple(self.operations))
         settle(self, "timeout", zero=True)
         if self.timeout >= _MOST_SECONDS:
-            raise bad("Prepare.timeout", self.timeout, f"below {_MOST_SECONDS:g} seconds")
+            raise invalid_argument("Prepare.timeout", self.timeout, f"below {_MOST_SECONDS:g} seconds")
 
     def operations_of(self, targets: Iterable[AddressableReference]) -> tuple[TransactionOperation, ...]:
         """Return the operations of some participants, in their order."""

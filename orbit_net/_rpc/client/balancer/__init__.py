@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.config import (
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
         WeightedRoundRobin,
     )
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._rpc.client.balancer.config": [

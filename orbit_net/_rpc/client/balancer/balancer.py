@@ -16,12 +16,10 @@ from typing import TYPE_CHECKING
 import anyio
 
 from orbit_net._base.aio.timer import PeriodicAlarm
-from orbit_net._rpc.client.balancer.backend_set import Backends
+from orbit_net._rpc.client.balancer.backend import Backends
 from orbit_net._rpc.client.balancer.config import OutlierDetection, PickFirst, picking_policy
-from orbit_net._rpc.client.balancer.pick_queue import PickQueue
 from orbit_net._rpc.client.balancer.policies.registry import policy_for
 from orbit_net._rpc.client.balancer.server_watch import ServerWatch
-from orbit_net._rpc.client.balancer.stream_queue import StreamQueues, elsewhere
 from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.resolver.resolver_wrapper import ResolverWrapper
@@ -38,13 +36,220 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.policies.policy import Picker, PickInfo, Policy
     from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.config.service_config import ServiceConfig
-    from orbit_net._rpc.client.connectors import Connectors
+    from orbit_net._rpc.client.dialer import Connectors
     from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint, Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.subchannel import Subchannel
     from orbit_net._rpc.client.transport import ClientTransport, PendingCall
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.stream import Stream
     from orbit_net.errors import OrbitError
+
+
+class PickQueue:
+    """Calls in the order of their coming.
+
+    Each is given by ``hand`` to the backend that ``picker`` has for it, as soon as it has one; ``refusal`` says why
+    those that may not wait are refused, None while they may.
+    """
+
+    __slots__ = ("_again", "_calls", "_hand", "_picker", "_refusal", "_serving")
+
+    def __init__(
+        self,
+        picker: Picker[Backend],
+        hand: Callable[[PendingCall, Backend], None],
+        refusal: Callable[[], OrbitError | None],
+    ) -> None:
+        self._picker = picker
+        self._hand = hand
+        self._refusal = refusal
+        self._calls: dict[PendingCall, None] = {}
+        self._serving = False
+        self._again = False
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def add(self, call: PendingCall) -> None:
+        """Let a call wait."""
+        self._calls[call] = None
+
+    def withdraw(self, call: PendingCall) -> None:
+        """Take a call out; no effect when it does not wait."""
+        self._calls.pop(call, None)
+
+    def drain(self) -> list[PendingCall]:
+        """Take all of them out."""
+        calls, self._calls = list(self._calls), {}
+        return calls
+
+    def serve(self, *, each: bool) -> None:
+        """Pick for them again; ``each`` says that what one call does not get, another one may get.
+
+        A pick may begin to connect, and a connection that fails at once comes back here: then once more, when this
+        round is over, instead of a round within the round.
+        """
+        self._again = True
+        if self._serving:
+            return
+        self._serving = True
+        try:
+            while self._again:
+                self._again = False
+                self._serve(each=each)
+        finally:
+            self._serving = False
+
+    def _serve(self, *, each: bool) -> None:
+        picker, hand = self._picker, self._hand
+        # Copied only where each has to be looked at: of ten thousand calls all but the first may have to wait on.
+        for call in list(self._calls) if each else self._first():
+            backend = picker.pick(call)
+            # To hand over another one may have withdrawn this one: attempts of a hedged call wait here side by side.
+            if backend is not None and call in self._calls:
+                del self._calls[call]
+                hand(call, backend)
+        # After the picks: who has got a backend in this round is not refused for the failure of another one.
+        error = self._refusal() if self._calls else None
+        if error is not None:
+            for call in [call for call in self._calls if not call.wait_for_ready]:
+                self._calls.pop(call, None)
+                call.refuse(error)
+
+    def _first(self) -> Iterator[PendingCall]:
+        """Yield the first call, again and again, until it has to wait on."""
+        last = None
+        while self._calls and (call := next(iter(self._calls))) is not last:
+            last = call
+            yield call
+
+
+# The calls of a balancer that have a backend and wait for a free stream there.
+#
+# Where a call waits, and what ends that:
+#
+#     it has no backend          PickQueue              a backend has another state, the resolver has news: picked again
+#     its backend has no stream  queue of a Subchannel  a stream is free, the connection is made: it begins
+#                                                       the connection fails: picked again (or refused, where it is
+# final)
+#                                                       the connection is lost, the backend gone: recalled, picked again
+#     either                                            its caller leaves it: withdrawn; the channel is closed: refused
+#
+# A call stands in one queue at a time. Why it does not wait in the balancer alone, to be picked again for each stream
+# that is free: ``docs/decisions/waiting.md``.
+
+_OTHERS = 8
+"""Picks that a hedged call has to find another server."""
+
+
+class QueuedCall:
+    """A call in the queue of one backend. Its refusal there is no refusal yet: another backend may take it."""
+
+    __slots__ = ("_queues", "backend", "call", "fields", "hash_key", "wait_for_ready")
+
+    def __init__(self, call: PendingCall, backend: Backend, queues: StreamQueues, *, wait_for_ready: bool) -> None:
+        self.call = call
+        self.backend = backend
+        self.fields: Sequence[Field] = call.fields
+        self.hash_key = call.hash_key
+        self.wait_for_ready = wait_for_ready
+        self._queues = queues
+
+    @property
+    def tried(self) -> Sequence[Connection]:
+        """The connections that the call would rather avoid."""
+        return self.call.tried
+
+    def begin(self, connection: Connection) -> Stream | None:
+        """Let the call begin."""
+        return self._queues.begun(self, connection)
+
+    def refuse(self, error: OrbitError) -> None:
+        """Look for another backend."""
+        self._queues.refused(self, error)
+
+
+class StreamQueues:
+    """Which call waits in the queue of which backend's subchannel.
+
+    That queue may have calls of other channels too, which share the subchannel: they are served in the order of their
+    coming, whosever they are. ``resubmit`` has another backend chosen for a call; ``final`` says that there is no other
+    to ask.
+    """
+
+    __slots__ = ("_by_call", "_resubmit", "final")
+
+    def __init__(self, resubmit: Callable[[PendingCall], None]) -> None:
+        self._resubmit = resubmit
+        self._by_call: dict[PendingCall, QueuedCall] = {}
+        self.final = False
+
+    def __len__(self) -> int:
+        return len(self._by_call)
+
+    def hand(self, call: PendingCall, backend: Backend) -> None:
+        """Give a call to a backend, at once if it has room."""
+        subchannel = backend.subchannel
+        current = subchannel.connection
+        # A stream that is free belongs to who waits for it: a newcomer that took it would overtake, and under load
+        # those who wait would never have one.
+        if current is not None and not subchannel.waiting and current.can_open:
+            stream = call.begin(current)
+            if stream is not None and backend.watched:
+                stream.watcher = backend
+            return
+        # A backend that fails refuses what waits there, and the call comes back to be picked for once more. Only where
+        # there is no other backend does a call that is patient wait there until it is well again.
+        queued = QueuedCall(call, backend, self, wait_for_ready=self.final and call.wait_for_ready)
+        self._by_call[call] = queued
+        subchannel.submit(queued)
+
+    def begun(self, queued: QueuedCall, connection: Connection) -> Stream | None:
+        """A backend has room for a call."""
+        call = queued.call
+        del self._by_call[call]
+        stream = call.begin(connection)
+        if stream is not None and queued.backend.watched:
+            stream.watcher = queued.backend
+        return stream
+
+    def refused(self, queued: QueuedCall, error: OrbitError) -> None:
+        """A backend has no connection any more."""
+        del self._by_call[queued.call]
+        if self.final:
+            # The only backend has no connection: neither has the channel.
+            queued.call.refuse(error)
+        else:
+            self._resubmit(queued.call)
+
+    def withdraw(self, call: PendingCall) -> None:
+        """Take a call out; no effect when it does not wait here."""
+        queued = self._by_call.pop(call, None)
+        if queued is not None:
+            queued.backend.subchannel.withdraw(queued)
+
+    def recall(self, backend: Backend) -> list[PendingCall]:
+        """Take our calls out of the queue of a backend, and return them in their order."""
+        by_call = self._by_call
+        ours = [one for one in backend.subchannel.queue if isinstance(one, QueuedCall) and one.backend is backend]
+        for queued in ours:
+            del by_call[queued.call]
+            backend.subchannel.withdraw(queued)
+        return [queued.call for queued in ours]
+
+
+def elsewhere(call: PendingCall, backend: Backend, picker: Picker[Backend]) -> Backend:
+    """Return a backend that no other attempt of the call was sent to, if one turns up soon; else the last chosen."""
+    for _ in range(_OTHERS):
+        # A hedge to the server of the first attempt waits behind the same slow thing. By picking again, and not by
+        # going through the backends, so that weights and keys count for hedges too.
+        if backend.subchannel.connection not in call.tried:
+            break
+        backend = picker.pick(call) or backend
+    return backend
 
 
 _FEW = 256

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Seconds, bad, instance, number, seconds, settle, whole, wholes
+from orbit_net._base.validation import Seconds, instance, invalid_argument, number, seconds, settle, whole, wholes
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
 
 if TYPE_CHECKING:
@@ -107,13 +107,15 @@ class RingHash:
         for name in ("min_ring_size", "max_ring_size"):
             whole(f"RingHash.{name}", getattr(self, name), 1, MAX_RING_SIZE)
         if self.min_ring_size > self.max_ring_size:
-            raise bad("RingHash.min_ring_size", self.min_ring_size, f"at most max_ring_size, {self.max_ring_size}")
+            raise invalid_argument(
+                "RingHash.min_ring_size", self.min_ring_size, f"at most max_ring_size, {self.max_ring_size}"
+            )
         header: Any = self.header
         # Fields travel in lower case (RFC 9113 §8.2), so no other key is ever found.
         if header is not None and (not isinstance(header, str) or not header or header != header.lower()):
-            raise bad("RingHash.header", header, "the key of metadata, in lower case")
+            raise invalid_argument("RingHash.header", header, "the key of metadata, in lower case")
         if header is not None and header.endswith("-bin"):
-            raise bad("RingHash.header", header, "the key of metadata that is text")
+            raise invalid_argument("RingHash.header", header, "the key of metadata that is text")
 
 
 @set_module("orbit_net.client")
@@ -179,7 +181,7 @@ class OutlierDetection:
         instance("OutlierDetection.failure_percentage", self.failure_percentage, FailurePercentage)
         # A backend is ejected or not, and has one record of its calls: a second detection inside would have no effect.
         if isinstance(self.child, OutlierDetection):
-            raise bad("OutlierDetection.child", self.child, "another policy than OutlierDetection")
+            raise invalid_argument("OutlierDetection.child", self.child, "another policy than OutlierDetection")
         check_balancing("OutlierDetection.child", self.child, optional=False)
 
 
@@ -198,7 +200,7 @@ def check_balancing(name: str, value: Any, *, optional: bool = True) -> None:
     """Check that a value is one of the policies, or None; its name as text and its class are not."""
     if not (isinstance(value, _POLICIES) or (optional and value is None)):
         allowed = ", ".join(f"{kind.__name__}()" for kind in _POLICIES)
-        raise bad(name, value, f"one of {allowed}{', or None' if optional else ''}")
+        raise invalid_argument(name, value, f"one of {allowed}{', or None' if optional else ''}")
 
 
 _BALANCERS: Final[Mapping[str, type[Balancing]]] = {
@@ -222,5 +224,5 @@ def balancing_of(name: str, policies: Sequence[str]) -> Balancing | None:
         if policy in _BALANCERS:
             return _BALANCERS[policy]()
     if policies:
-        raise bad(name, list(policies), f"at least one of {', '.join(_BALANCERS)}")
+        raise invalid_argument(name, list(policies), f"at least one of {', '.join(_BALANCERS)}")
     return None

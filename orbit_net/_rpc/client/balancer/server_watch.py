@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 from grpclib.const import Cardinality
 
-from orbit_net._base.log.rate_limit import OUTAGE, LogGate
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.load import LoadReport
-from orbit_net._rpc.client.retry.retriable_call import RetriableCall
+from orbit_net._rpc.client.retry.retry import RetriableCall
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConnectionLost, OrbitError, RpcError
 from orbit_net.proto.grpc.health.v1 import (
@@ -135,7 +135,7 @@ async def _ask(
     random: Random,
 ) -> bool:
     """Read the stream, and open it again with backoff when it ends; returns True when there is no such method."""
-    failures, failing = 0, LogGate(OUTAGE)
+    failures, failing = 0, LogRateLimiter(OUTAGE)
     began = -math.inf
     while True:
         previous, began, responded = began, anyio.current_time(), False

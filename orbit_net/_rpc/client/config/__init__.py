@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.config.method_config import MethodConfig
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy, RetryThrottling
     from orbit_net._rpc.client.config.service_config import ServiceConfig
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._rpc.client.config.method_config": ["MethodConfig"],

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import OptionalSeconds, bad, instance, optional_seconds, settle, whole
+from orbit_net._base.validation import OptionalSeconds, instance, invalid_argument, optional_seconds, settle, whole
 from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy
 from orbit_net.errors import ConfigurationError
 
@@ -43,11 +43,11 @@ class MethodConfig:
         names: Any = self.names
         # A single name would be taken for a name for each of its letters.
         if isinstance(names, str):
-            raise bad("MethodConfig.names", names, "a tuple of names")
+            raise invalid_argument("MethodConfig.names", names, "a tuple of names")
         object.__setattr__(self, "names", tuple(names))
         for name in names:
             if not isinstance(name, str) or name.startswith("/") or name.count("/") > 1 or name.endswith("/"):
-                raise bad("MethodConfig.names", name, "'package.Service/Method', 'package.Service' or ''")
+                raise invalid_argument("MethodConfig.names", name, "'package.Service/Method', 'package.Service' or ''")
         settle(self, "timeout", zero=True, optional=True)
         settle(self, "attempt_timeout", optional=True)
         for size in ("max_request_message", "max_response_message"):

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Seconds, bad, number, seconds, settle, whole
+from orbit_net._base.validation import Seconds, invalid_argument, number, seconds, settle, whole
 from orbit_net._rpc.client.settings import MAX_ATTEMPTS
 from orbit_net.status import Status
 
@@ -101,5 +101,5 @@ class RetryThrottling:
 def _statuses(name: str, given: Any, *, least: int) -> frozenset[Status]:
     codes: frozenset[Any] = frozenset(given) if isinstance(given, Iterable) else frozenset((None,))
     if len(codes) < least or not all(isinstance(code, Status) and code is not Status.OK for code in codes):
-        raise bad(name, given, "statuses other than OK")
+        raise invalid_argument(name, given, "statuses other than OK")
     return codes

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import bad, instance
+from orbit_net._base.validation import instance, invalid_argument
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class ServiceConfig:
             object.__setattr__(self, "balancing", self.balancing or balancing)
         health: Any = self.health_check
         if health is not None and not isinstance(health, str):
-            raise bad("ServiceConfig.health_check", health, "the name of a service, '' or None")
+            raise invalid_argument("ServiceConfig.health_check", health, "the name of a service, '' or None")
 
     def _check_parts(self) -> None:
         # Most channels have the empty config, and load nothing of what others are made of.
@@ -81,7 +81,7 @@ class ServiceConfig:
         Unknown keys are ignored, as in gRPC, with a warning in the log because they may be misspelt. An unknown policy
         in ``loadBalancingConfig`` is skipped for the next one.
         """
-        from orbit_net._rpc.client.config.service_json import read_service_config  # noqa: PLC0415 - few have JSON
+        from orbit_net._rpc.client.config.parser import read_service_config  # noqa: PLC0415 - few have JSON
 
         return read_service_config(config, cls)
 

@@ -12,7 +12,15 @@ from enum import Enum
 from typing import TYPE_CHECKING
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import OptionalSeconds, Seconds, bad, optional_seconds, seconds, settle, wholes
+from orbit_net._base.validation import (
+    OptionalSeconds,
+    Seconds,
+    invalid_argument,
+    optional_seconds,
+    seconds,
+    settle,
+    wholes,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,7 +57,9 @@ class BreakerPolicy:
         settle(self, "isolation")
         settle(self, "max_isolation", optional=True)
         if self.max_isolation is not None and self.isolation > self.max_isolation:
-            raise bad("BreakerPolicy.isolation", self.isolation, f"at most max_isolation, {self.max_isolation:g}")
+            raise invalid_argument(
+                "BreakerPolicy.isolation", self.isolation, f"at most max_isolation, {self.max_isolation:g}"
+            )
 
     def length(self, openings: int) -> float:
         """Return the seconds of the isolation that ``openings`` without a recovery came before."""

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.channel import Channel
-    from orbit_net._rpc.client.outgoing_call import OutgoingCall
+    from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.connection import Connection

@@ -138,7 +138,7 @@ class Endpoint:
         return chosen
 
     def _tell(self, **counts: int) -> None:
-        from orbit_net._rpc.client.state_report import tell_pool  # noqa: PLC0415 - few observe
+        from orbit_net._rpc.client.state_stats import tell_pool  # noqa: PLC0415 - few observe
 
         tell_pool(without_credentials(self.name), **counts)
 
@@ -189,6 +189,6 @@ class Endpoint:
 
 def _moved(name: str, before: BreakerState, after: BreakerState) -> None:
     if observed.connections is not None:
-        from orbit_net._rpc.client.state_report import tell_breaker  # noqa: PLC0415 - few observe
+        from orbit_net._rpc.client.state_stats import tell_breaker  # noqa: PLC0415 - few observe
 
         tell_breaker(without_credentials(name), before, after)

@@ -2,23 +2,31 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._base.lazy import late_names
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.client.resolver.builtin import DnsResolver, FixedResolver
-    from orbit_net._rpc.client.resolver.resolution import PushingResolver, Resolution, ResolvedEndpoint, Resolver
-    from orbit_net._rpc.client.resolver.schedule import ResolveSettings
-    from orbit_net._rpc.client.resolver.targets import (
+    from orbit_net._rpc.client.resolver.registry import (
+        DnsResolver,
+        FixedResolver,
         ResolverFactory,
         register_resolver,
         resolver_for,
         unregister_resolver,
     )
+    from orbit_net._rpc.client.resolver.resolution import PushingResolver, Resolution, ResolvedEndpoint, Resolver
+    from orbit_net._rpc.client.resolver.schedule import ResolveSettings
 else:
-    __getattr__, __dir__ = late_names(
+    __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._rpc.client.resolver.builtin": ["DnsResolver", "FixedResolver"],
+            "orbit_net._rpc.client.resolver.registry": [
+                "DnsResolver",
+                "FixedResolver",
+                "ResolverFactory",
+                "register_resolver",
+                "resolver_for",
+                "unregister_resolver",
+            ],
             "orbit_net._rpc.client.resolver.resolution": [
                 "PushingResolver",
                 "Resolution",
@@ -26,12 +34,6 @@ else:
                 "Resolver",
             ],
             "orbit_net._rpc.client.resolver.schedule": ["ResolveSettings"],
-            "orbit_net._rpc.client.resolver.targets": [
-                "ResolverFactory",
-                "register_resolver",
-                "resolver_for",
-                "unregister_resolver",
-            ],
         },
     )
 

@@ -9,7 +9,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import let_through
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.resolver.schedule import ResolveSchedule
 from orbit_net.errors import ConnectError, OrbitError, RpcError
@@ -96,7 +96,7 @@ class ResolverWrapper:
             watch = getattr(self._resolver, "watch", None)
             return None if watch is None else watch(self._pushed)
         except BaseException as error:  # noqa: BLE001 - a user's resolver may raise anything
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("%r cannot be watched: its changes are seen when it is asked", self._resolver)
             return None
 
@@ -105,7 +105,7 @@ class ResolverWrapper:
             if stop is not None:
                 stop()
         except BaseException as error:  # noqa: BLE001 - likewise
-            let_through(error)
+            reraise_fatal(error)
             _log.exception("%r does not end its watch", self._resolver)
 
     async def _ask(self) -> None:
@@ -115,7 +115,7 @@ class ResolverWrapper:
             resolution = await self._resolver.resolve()
             self._on_resolution(resolution)
         except BaseException as error:  # noqa: BLE001 - likewise
-            let_through(error)
+            reraise_fatal(error)
             self._failed(error)
         else:
             due = self.schedule.due

@@ -7,7 +7,15 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import OptionalSeconds, Seconds, bad, instance, optional_seconds, seconds, settle
+from orbit_net._base.validation import (
+    OptionalSeconds,
+    Seconds,
+    instance,
+    invalid_argument,
+    optional_seconds,
+    seconds,
+    settle,
+)
 from orbit_net._rpc.client.backoff import BackoffPolicy
 
 if TYPE_CHECKING:
@@ -32,7 +40,7 @@ class ResolveSettings:
         settle(self, "minimum_interval", zero=True)
         settle(self, "interval", optional=True)
         if self.interval is not None and self.interval < max(self.minimum_interval, 1e-3):
-            raise bad("ResolveSettings.interval", self.interval, "at least minimum_interval, or None")
+            raise invalid_argument("ResolveSettings.interval", self.interval, "at least minimum_interval, or None")
         instance("ResolveSettings.backoff", self.backoff, BackoffPolicy, optional=False)
 
 

@@ -3,9 +3,9 @@
 But for ``picture`` and ``keyboard``, which know a terminal, and ``watch``, which asks the nodes.
 """
 
-from orbit_net._tools.cli.cluster.census import Census
-from orbit_net._tools.cli.cluster.sighting import Sighting
+from orbit_net._tools.cli.cluster.node_list import NodeList
+from orbit_net._tools.cli.cluster.node_status import LastReports
 from orbit_net._tools.cli.cluster.table import Screen
 from orbit_net._tools.cli.cluster.view import View
 
-__all__ = ["Census", "Screen", "Sighting", "View"]
+__all__ = ["LastReports", "NodeList", "Screen", "View"]

@@ -11,7 +11,7 @@ from orbit_net.proto.orbit.node import GetReportResponse
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from orbit_net._tools.cli.cluster.sighting import Sighting
+    from orbit_net._tools.cli.cluster.node_status import LastReports
     from orbit_net._tools.cli.cluster.totals import Traffic
     from orbit_net.proto.orbit.node import ActorReport, LinkReport, MethodReport
 
@@ -58,7 +58,7 @@ def totals_of(method: MethodReport) -> Totals:
     return Totals.of(method.calls, "OK", method.latency)
 
 
-def methods_of(sighting: Sighting) -> list[MethodFigures]:
+def methods_of(sighting: LastReports) -> list[MethodFigures]:
     """Return what a node was asked for when it last reported."""
     before = {method.method: totals_of(method) for method in (sighting.before or _NOTHING).methods}
     found = []
@@ -69,7 +69,7 @@ def methods_of(sighting: Sighting) -> list[MethodFigures]:
     return found
 
 
-def links_of(sighting: Sighting) -> list[LinkFigures]:
+def links_of(sighting: LastReports) -> list[LinkFigures]:
     """Return the links that a node had when it last reported."""
     before = {link.target: _link_totals(link) for link in (sighting.before or _NOTHING).links}
     return [
@@ -88,7 +88,7 @@ def _link_totals(link: LinkReport) -> Totals:
     return Totals.with_latency(link.calls, link.errors, link.latency)
 
 
-def actors_of(sightings: Iterable[Sighting]) -> list[ActorFigures]:
+def actors_of(sightings: Iterable[LastReports]) -> list[ActorFigures]:
     """Return the actors of some nodes by type."""
     found: dict[str, ActorFigures] = {}
     for sighting in sightings:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures, MethodFigures
-    from orbit_net._tools.cli.cluster.sighting import Sighting
+    from orbit_net._tools.cli.cluster.node_status import LastReports
     from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, OpenTransactionReport, RaftReport
 
 
@@ -38,7 +38,7 @@ _ACTORS: Final = (
 )
 
 
-def node_screen(sighting: Sighting, now: float) -> Screen:
+def node_screen(sighting: LastReports, now: float) -> Screen:
     """Return what is known of a node; one that does not answer any more has its last report."""
     heading = [Cell(sighting.name), Cell(sighting.target)]
     if not sighting.answers:
@@ -48,7 +48,7 @@ def node_screen(sighting: Sighting, now: float) -> Screen:
     return Screen(heading, [] if report is None else list(_tables(sighting, report)))
 
 
-def _tables(sighting: Sighting, report: GetReportResponse) -> Iterator[TextTable]:
+def _tables(sighting: LastReports, report: GetReportResponse) -> Iterator[TextTable]:
     yield TextTable("", _FACTS, [Row([Cell(name), cell]) for name, cell in _facts(report)])
     yield TextTable("IN DOUBT", _DOUBTS, [Row(_doubt(transaction)) for transaction in sighting.doubts])
     if report.raft is not None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures
-    from orbit_net._tools.cli.cluster.sighting import Sighting
+    from orbit_net._tools.cli.cluster.node_status import LastReports
     from orbit_net.proto.orbit.node import GetReportResponse, RaftReport
 
 
@@ -67,7 +67,7 @@ class Overview:
     actors: Sequence[ActorFigures]
 
 
-def overview(sightings: Iterable[Sighting], now: float) -> Overview:
+def overview(sightings: Iterable[LastReports], now: float) -> Overview:
     """Return the numbers of a cluster; ``now`` is of the clock of the sightings."""
     sightings = list(sightings)
     heard = [(sighting, sighting.report) for sighting in sightings if sighting.report is not None and sighting.answers]
@@ -90,7 +90,7 @@ def known(seconds: float) -> float | None:
     return seconds if isfinite(seconds) else None
 
 
-def _node(sighting: Sighting, leading: RaftReport | None, now: float) -> NodeFigures:
+def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> NodeFigures:
     report = sighting.report
     if report is None or not sighting.answers:
         return NodeFigures(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from orbit_net._tools.cli.cluster.census import Census
+    from orbit_net._tools.cli.cluster.node_list import NodeList
     from orbit_net.client import Channel, MetadataLike
     from orbit_net.proto.orbit.node import OpenTransactionReport
 
@@ -40,7 +40,7 @@ class ClusterWatch:
 
     def __init__(
         self,
-        census: Census,
+        census: NodeList,
         open_channel: Callable[[str], Channel],
         *,
         interval: float = 1.0,

@@ -7,13 +7,11 @@ from orbit_net._cluster.raft.applier import Applier
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core import raft as core
-from orbit_net._cluster.raft.core.electorate import Electorate
-from orbit_net._cluster.raft.core.kinship import Kinship
-from orbit_net._cluster.raft.core.progress import Progress
+from orbit_net._cluster.raft.core.cluster_id import ClusterId
 from orbit_net._cluster.raft.core.read_only import Rounds
-from orbit_net._cluster.raft.core.replicator import Replicator
+from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
 from orbit_net._cluster.raft.driver import Driver
-from orbit_net._cluster.raft.recognition import Recognition
+from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.waiters import Waiters
 from orbit_net._cluster.wal.record_log import RecordLog
@@ -71,7 +69,7 @@ BUGS = {
         RaftCore, "_become_follower", "self.role, self.leader = Role.FOLLOWER, leader", "self.leader = leader"
     ),
     "learners count for check-quorum": Bug(
-        Electorate,
+        ProgressTracker,
         "is_heard",
         "return self._agree(heard)",
         "return len(heard) >= len(self._log.membership.voters) // 2",
@@ -118,7 +116,9 @@ BUGS = {
     "entries of an old term are committed by counting": Bug(
         RaftCore, "_maybe_commit", " or log.term(index) != self.term", ""
     ),
-    "a leader counts what its disk has not": Bug(Electorate, "stored", "= self._log.stable", "= self._log.last_index"),
+    "a leader counts what its disk has not": Bug(
+        ProgressTracker, "stored", "= self._log.stable", "= self._log.last_index"
+    ),
     "half of the members commit": Bug(
         quorum, "_majority_value", "reached[len(reached) // 2]", "reached[(len(reached) - 1) // 2]"
     ),
@@ -165,10 +165,10 @@ BUGS = {
     # --- members
     "two voters change at once without a joint step": Bug(Membership, "towards", "<= 1", "<= 2", CHANGES),
     "a change before an entry of the own term is committed": Bug(
-        Electorate, "obstacle", "log.commit < self.start", "False", CHANGES
+        ProgressTracker, "obstacle", "log.commit < self.start", "False", CHANGES
     ),
     "a change before the last one is committed": Bug(
-        Electorate, "obstacle", "log.membership_index > log.commit or log.membership.joint", "False", CHANGES
+        ProgressTracker, "obstacle", "log.membership_index > log.commit or log.membership.joint", "False", CHANGES
     ),
     "one majority commits in a joint step": Bug(quorum, "agreed", "if membership.outgoing:", "if False:", CHANGES),
     "one majority elects in a joint step": Bug(quorum, "verdict", "if not membership.outgoing:", "if True:", CHANGES),
@@ -184,7 +184,7 @@ BUGS = {
     ),
     # --- who is who
     "a leader that a node has never heard of is refused": Bug(
-        Recognition,
+        PeerAuthenticator,
         "relation",
         "if kinship.recognizes(number):",
         "if kinship.recognizes(number) and log.names(name):",
@@ -193,13 +193,13 @@ BUGS = {
     "nobody asks whether the number of the cluster is right": Bug(
         RaftCore, "_learn", "self.kinship.confirm(response.claim)", "pass", ABSENCES
     ),
-    "each change of the members has another number": Bug(Kinship, "sign", "self.number or ", "", CHANGES),
+    "each change of the members has another number": Bug(ClusterId, "sign", "self.number or ", "", CHANGES),
     # --- lost disks
     "the vote of a node that may have forgotten counts": Bug(
         RaftCore, "_count_vote", "if self.log.last_index else self._votes", "if False else self._votes", LOSSES
     ),
     "the acknowledgement of a node that may have forgotten counts": Bug(
-        Electorate, "hear", "(self.start == 1 and not progress.gone)", "True", LOSSES
+        ProgressTracker, "hear", "(self.start == 1 and not progress.gone)", "True", LOSSES
     ),
     "the first entry does not name the members": Bug(
         RaftCore, "_become_leader", "None if log.last_index and self.kinship.number else log.membership", "None", LOSSES

@@ -12,7 +12,7 @@ __all__ = ["Conversation"]
 class Conversation:
     """All that one node says to another, until it is refused. ``metadata`` is what it knew of its cluster then.
 
-    It has what :class:`orbit_net._cluster.raft.recognition.Recognition` looks at of a call.
+    It has what :class:`orbit_net._cluster.raft.peer_auth.PeerAuthenticator` looks at of a call.
     """
 
     def __init__(self, metadata=None):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.transactions import exchange_service, service
+from orbit_net._cluster.transactions import batch_service as exchange_service
+from orbit_net._cluster.transactions import service
+from orbit_net._cluster.transactions.batch_client import NodeMessage, PostedBroadcast
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
+from orbit_net._cluster.transactions.coordinator import Waiter
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
@@ -12,8 +15,6 @@ from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.disk import _DiskRecords
 from orbit_net._cluster.transactions.journal import Journal
-from orbit_net._cluster.transactions.posted_broadcast import NodeMessage, PostedBroadcast
-from orbit_net._cluster.transactions.waiter import Waiter
 from orbit_net._cluster.wal import record_log as recovery
 from orbit_net._cluster.wal.record_log import RecordLog
 from orbit_net._cluster.wal.segment import Segment

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
     from orbit_net._rpc.client.connectivity import Connectivity
     from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
-    from orbit_net._rpc.http2.hpack import Field
+    from orbit_net._rpc.http2.header_block import Field
 
 
 class Candidate(Protocol):

@@ -1,0 +1,228 @@
+"""Every key with its versions, as far back as they can be read."""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_right
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, cast
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.keyspace.core.changes import CompactChanges, keys_of
+from orbit_net._cluster.keyspace.core.errors import COMPACTED, FUTURE_REVISION
+from orbit_net._cluster.keyspace.core.sorted_keys import SortedKeys
+from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
+from orbit_net.proto.mvccpb import KeyValue
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+
+STEP: Final = 1_000
+"""Keys that are processed between two yields to the event loop."""
+_SWEPT: Final = 100
+"""Revisions that one step of :meth:`MvccStore.sweep` clears away: more than one command adds, and soon done."""
+_revision_of: Final = attrgetter("mod_revision")
+
+
+class MvccStore:
+    """The history of all keys, in the revisions of etcd: each command that changes keys makes the next one.
+
+    A version is a :class:`~orbit_net.proto.mvccpb.KeyValue` that never changes; that of a deleted key has the
+    ``version`` 0 and no value. What a command records can be read at once, and belongs to no revision before
+    :meth:`commit`. Nothing before ``compacted`` can be read; it is cleared away later, a little with each command.
+    """
+
+    def __init__(self) -> None:
+        self.revision = 1
+        self.compacted = -1
+        self.size = 0
+        """Bytes of the keys and values of all versions."""
+        self.changes: dict[int, Sequence[KeyValue]] = {}
+        """What each revision since ``compacted`` has changed, in order."""
+        self.open: list[KeyValue | bytes] = []
+        """What the command that is being carried out has changed."""
+        self.busy = False
+        """Whether a command is in progress: its changes are incomplete, or observers have not seen all of them."""
+        self.keys: CopyOnWriteDict[bytes, list[KeyValue]] = CopyOnWriteDict()
+        """The versions of each key, the oldest first. The keys of a large deletion share a tombstone without a key."""
+        self._live = SortedKeys()
+        self._dead = SortedKeys()
+        """The keys that are deleted, and were there at a revision that can be read."""
+        self._sizes: dict[int, int] = {}  # bytes of the keys and values in ``changes``
+        self._open_size = 0
+        self._tombstone: KeyValue | None = None  # of the open revision, if it is a large deletion
+        self._oldest = 2  # of the revisions in ``changes``
+
+    # --- reading ---------------------------------------------------------------------------------
+
+    def get(self, key: bytes) -> KeyValue | None:
+        """Return a key as it is now."""
+        versions = self.keys.get(key)
+        return versions[-1] if versions and versions[-1].version else None
+
+    def get_at(self, key: bytes, revision: int) -> KeyValue | None:
+        """Return a key as it was; None where it was not there, or that cannot be read any more."""
+        if revision < self.compacted:
+            return None
+        versions = self.keys.get(key, ())
+        index = bisect_right(versions, revision, key=_revision_of)
+        return versions[index - 1] if index and versions[index - 1].version else None
+
+    def check(self, revision: int) -> None:
+        """Raise :class:`GRPCError` for a revision that cannot be read."""
+        if revision > self.revision:
+            raise GRPCError(*FUTURE_REVISION)
+        if revision < self.compacted:
+            raise GRPCError(*COMPACTED)
+
+    def count(self, start: bytes, end: bytes | None, revision: int | None = None) -> int:
+        """Return how many keys a range has; for ``end`` see :class:`SortedKeys`."""
+        if revision is None:
+            return self._live.count(start, end)
+        return sum(1 for _ in self._range_at(start, end, revision))
+
+    def range(
+        self, start: bytes, end: bytes | None, revision: int | None = None, limit: int | None = None
+    ) -> list[KeyValue]:
+        """Return the first keys of a range, sorted, as they are now or were at a revision."""
+        if revision is None:
+            keys = self.keys
+            return [keys[key][-1] for key in self._live.between(start, end, limit)]
+        found = list(self._range_at(start, end, revision))
+        return found if limit is None else found[:limit]
+
+    def _range_at(self, start: bytes, end: bytes | None, revision: int) -> Iterator[KeyValue]:
+        for key in heapq.merge(self._live.between(start, end), self._dead.between(start, end)):
+            pair = self.get_at(key, revision)
+            if pair is not None:
+                yield pair
+
+    # --- changing --------------------------------------------------------------------------------
+
+    def record(self, pair: KeyValue) -> None:
+        """Take a new version of a key, which is the newest from now on."""
+        key = pair.key
+        versions = self.keys.get(key)
+        if versions is None:
+            self.keys[key] = [pair]
+            self._live.add(key)
+        else:
+            # In place: whoever reads a frozen state finds newer versions behind those of its time, and leaves them out.
+            there = bool(versions[-1].version)
+            versions.append(pair)
+            if there != bool(pair.version):
+                old, new = (self._live, self._dead) if there else (self._dead, self._live)
+                old.remove(key)
+                new.add(key)
+        size = len(key) + len(pair.value)
+        self.size += size
+        self._open_size += size
+        self.open.append(pair)
+
+    def delete(self, keys: list[bytes]) -> None:
+        """Delete keys that are there."""
+        if len(self.open) + len(keys) < STEP:
+            for key in keys:
+                self.record(KeyValue(key=key, mod_revision=self.revision + 1))
+            return
+        if self._tombstone is None:
+            self._tombstone = KeyValue(mod_revision=self.revision + 1)
+        for key in keys:
+            self.keys[key].append(self._tombstone)
+            self._live.remove(key)
+            self._dead.add(key)
+        size = sum(map(len, keys))
+        self.size += size
+        self._open_size += size
+        self.open += keys
+
+    def commit(self) -> Sequence[KeyValue]:
+        """Make a revision of what was recorded, if anything was, and return that."""
+        changed = cast("Sequence[KeyValue]", self.open)
+        if self._tombstone is not None:
+            changed = CompactChanges(self.open, self.revision + 1)
+        self.open, self._tombstone = [], None
+        if changed:
+            self.revision += 1
+            self.changes[self.revision] = changed
+            self._sizes[self.revision], self._open_size = self._open_size, 0
+        return changed
+
+    # --- forgetting ------------------------------------------------------------------------------
+
+    def compact(self, revision: int) -> None:
+        """Have nothing before ``revision`` be read any more. Raises :class:`GRPCError` for one that cannot be."""
+        if revision <= self.compacted:
+            raise GRPCError(*COMPACTED)
+        if revision > self.revision:
+            raise GRPCError(*FUTURE_REVISION)
+        self.compacted = revision
+
+    def recent(self, most: int, size: int) -> tuple[int, int]:
+        """Return the first of the latest revisions, ``most`` of them or as many as have ``size`` bytes, and these."""
+        revision, total = self.revision, 0
+        while revision > max(self.compacted, self.revision - most, 1):
+            more = self._sizes[revision]
+            if total + more > size:
+                break
+            revision, total = revision - 1, total + more
+        return revision, total
+
+    def sweep(self, most: int = _SWEPT) -> Iterator[int]:
+        """Clear away what cannot be read any more, of ``most`` revisions. Yields the number of keys of each step."""
+        for revision in range(self._oldest, min(self.compacted, self._oldest + most)):
+            self._oldest += 1
+            self._sizes.pop(revision, None)
+            changes = self.changes.pop(revision, ())
+            for start in range(0, len(changes), STEP):
+                keys = keys_of(changes[start : start + STEP])
+                for key in keys:
+                    self._trim(key)
+                yield len(keys)
+
+    def _trim(self, key: bytes) -> None:
+        versions = self.keys.get(key)
+        if versions is None:
+            return
+        # Of those up to ``compacted`` only the last is left, and not even that if it says that the key is not there.
+        first, last = 0, len(versions) - 1
+        while first < last and versions[first + 1].mod_revision <= self.compacted:
+            first += 1
+        if not versions[first].version and versions[first].mod_revision < self.compacted:
+            first += 1
+        if not first:
+            return
+        self.size -= sum(len(key) + len(pair.value) for pair in versions[:first])
+        # A new list, for somebody may read the old one as part of a frozen state.
+        if first <= last:
+            self.keys[key] = versions[first:]
+        else:
+            del self.keys[key]
+            self._dead.remove(key)
+
+    # --- restoring -------------------------------------------------------------------------------
+
+    def begin_at(self, revision: int, compacted: int) -> None:
+        """Be what a snapshot was taken of, once it has been filled: see
+        :mod:`orbit_net._cluster.keyspace.core.snapshot`."""
+        self.revision, self.compacted = revision, compacted
+        self._oldest = max(2, compacted)
+
+    def load(self, pair: KeyValue) -> None:
+        """Take a key as it was at ``compacted``."""
+        self.record(pair)
+        self.open.clear()
+        self._open_size = 0
+
+    def replay(self, pair: KeyValue) -> None:
+        """Take what has happened since, in order; what made the revision ``compacted`` is there already."""
+        if pair.mod_revision > self.compacted:
+            self.load(pair)
+        revision = pair.mod_revision
+        cast("list[KeyValue]", self.changes.setdefault(revision, [])).append(pair)
+        self._sizes[revision] = self._sizes.get(revision, 0) + len(pair.key) + len(pair.value)
+
+    def __repr__(self) -> str:
+        return f"<Versions at {self.revision}, readable from {max(self.compacted, 1)}>"

@@ -1,0 +1,212 @@
+"""The way to the leader, which alone can write, and say what is newest."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+import anyio
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.tasks import Openable
+from orbit_net._cluster.keyspace.core.commands import encode_request
+from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
+from orbit_net._cluster.raft.consensus import announce_commit, wait_until
+from orbit_net._cluster.raft.grpc_transport import CallChannels
+from orbit_net.client import CallOptions
+from orbit_net.errors import (
+    ConfigurationError,
+    ConnectError,
+    DeadlineExceeded,
+    LocalProtocolError,
+    NotLeader,
+    OutcomeUnknown,
+    ProposalDropped,
+    RpcError,
+)
+from orbit_net.proto.etcdserverpb import CompactionRequest
+from orbit_net.server import current_call
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._base.validation import Timeout
+    from orbit_net._cluster.keyspace.core.commands import KeyspaceRequest
+    from orbit_net._cluster.keyspace.core.keyspace import Keyspace
+    from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
+    from orbit_net.client import Channel
+    from orbit_net.proto.etcdserverpb import ResponseHeader
+    from orbit_net.raft import RaftConsensus
+
+
+Answer = TypeVar("Answer")
+
+SENT_ON: Final = "orbit-sent-on-by"
+"""The metadata of a call that another member has sent on: who did. It is not sent on again."""
+
+_QUOTES: Final = 2
+"""Bytes around a text in the log."""
+_PAUSE: Final = 0.05
+"""Seconds until the next try, where it is certain that nothing was done: an election takes some of them."""
+
+
+class LeaderRoute(Openable):
+    """Has things done by the leader: here, if this node leads, or by one call to the node that does.
+
+    What certainly was not done is tried again, for the ``proposal_timeout`` of Raft's config at the most; what may have
+    been done is not, and ends with UNAVAILABLE, as in etcd. The errors are etcd's.
+
+    No response has a revision that this node has not applied: clients read at that revision next, from the same node.
+    """
+
+    def __init__(
+        self, consensus: RaftConsensus, keyspace: Keyspace, members: MemberList, factory: ChannelFactory
+    ) -> None:
+        self._keyspace = keyspace
+        self._consensus = consensus
+        self._members = members
+        self._channels = CallChannels(factory)
+
+    async def open(self) -> Self:
+        """Begin; connections are made when they are needed."""
+        await self._channels.open()
+        return self
+
+    async def aclose(self) -> None:
+        """Close the connections."""
+        await self._channels.aclose()
+
+    def channel(self, address: str) -> Channel:
+        """Return a channel to another node; raises :class:`ConfigurationError` for a malformed address."""
+        return self._channels.get(address)
+
+    async def propose(
+        self, request: KeyspaceRequest, there: Callable[[Channel, CallOptions], Awaitable[Answer]]
+    ) -> Answer:
+        """Have a request applied. ``there(channel, options)`` asks another member for the same."""
+        command = encode_request(request)
+        if len(command.value) + _QUOTES > self._consensus.config.core.max_bytes:
+            raise GRPCError(*TOO_LARGE)
+
+        async def here() -> Answer:
+            applied = await self._consensus.propose(command)
+            answer: Answer = self._members.sign(applied.result)
+            return answer
+
+        answer = await self._lead_and_apply(here, there)
+        if isinstance(request, CompactionRequest):  # which makes no revision
+            revision = request.revision
+            await self._wait(lambda: self._keyspace.versions.compacted >= revision)
+        return answer
+
+    async def read(
+        self, read: Callable[[], Answer], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
+    ) -> Answer:
+        """Read where everything is that was written before this call."""
+
+        async def here() -> Answer:
+            await self._consensus.read_index()
+            await self.wait_consistent()
+            return self._members.sign(read())
+
+        return await self._lead_and_apply(here, there)
+
+    async def wait_consistent(self, timeout: Timeout = None) -> None:
+        """Wait until no command is partly applied. Raises :class:`RaftError` on a timeout or when the node stops."""
+        while self._keyspace.versions.busy:
+            await self._wait(lambda: not self._keyspace.versions.busy, timeout)
+
+    async def _wait(self, condition: Callable[[], bool], timeout: Timeout = None) -> None:
+        if not condition():
+            await wait_until(self._consensus, condition, timeout)
+
+    async def _lead_and_apply(
+        self, here: Callable[[], Awaitable[Answer]], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
+    ) -> Answer:
+        """Get the leader's response, and wait until this node has applied its revision."""
+        answer = await self._route(here, there, None)
+        if _was_sent_on():
+            announce_commit(self._consensus)  # the member that has forwarded the request waits for it
+        revision = _header(answer).revision
+        await self._wait(lambda: self._keyspace.revision >= revision)
+        return answer
+
+    async def lead(
+        self,
+        here: Callable[[], Awaitable[Answer]],
+        there: Callable[[Channel, CallOptions], Awaitable[Answer]],
+        *,
+        timeout: Timeout = None,
+    ) -> Answer:
+        """Await ``here()`` if this node leads, else ``there(channel, options)`` with a channel to the node that does.
+
+        ``here`` raises :class:`NotLeader` or :class:`ProposalDropped` only where it has done nothing. This is for
+        requests that neither read nor write keys, so the response gets this node's revision instead of waiting.
+        """
+        answer = await self._route(here, there, timeout)
+        _header(answer).revision = self._keyspace.revision
+        return answer
+
+    async def _route(
+        self,
+        here: Callable[[], Awaitable[Answer]],
+        there: Callable[[Channel, CallOptions], Awaitable[Answer]],
+        timeout: Timeout,
+    ) -> Answer:
+        until = anyio.current_time() + self._consensus.config.limit(timeout)
+        while True:
+            try:
+                if self._consensus.is_leader():
+                    return await here()
+                return await self._send_on(there, until)
+            except (NotLeader, ProposalDropped) as error:
+                if _was_sent_on() or anyio.current_time() + _PAUSE >= until:
+                    raise GRPCError(*LEADER_CHANGED) from error
+            await anyio.sleep(_PAUSE)
+
+    async def _send_on(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], until: float) -> Answer:
+        if _was_sent_on():
+            raise NotLeader
+        try:
+            leader = await self._consensus.wait_leader(until - anyio.current_time())
+        except OutcomeUnknown as error:
+            raise GRPCError(*NO_LEADER) from error
+        if leader == self._consensus.node_id:
+            raise NotLeader(str(leader))
+        address = self._members.address(leader)
+        if address is None:
+            raise GRPCError(Status.UNAVAILABLE, f"etcdserver: this member was not told where {leader} is, which leads")
+        options = CallOptions(
+            timeout=until - anyio.current_time(), metadata={SENT_ON: str(self._consensus.node_id)}, retry=False
+        )
+        try:
+            return await there(self.channel(address), options)
+        except ConfigurationError as error:
+            raise GRPCError(Status.UNAVAILABLE, f"etcdserver: cannot reach the leader {leader}: {error}") from error
+        except RpcError as error:
+            if isinstance(error.__cause__, ConnectError) or (error.status, error.message) == LEADER_CHANGED:
+                raise NotLeader(str(leader)) from error
+            # UNKNOWN is what a leader of 3c412de reports when its storage fails.
+            if isinstance(error, DeadlineExceeded) or error.status is Status.UNKNOWN:
+                raise GRPCError(*TIMED_OUT) from error
+            text = error.message or ""
+            if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):
+                text = TIMED_OUT[1]  # the connection to the leader was lost, and not the client's to this node
+            raise GRPCError(error.status, text, error.details) from error
+
+    def __repr__(self) -> str:
+        return f"<LeaderRoute of {self._consensus.node_id}, {self._channels!r}>"
+
+
+def _header(answer: Any) -> ResponseHeader:
+    header: ResponseHeader = answer.header
+    return header
+
+
+def _was_sent_on() -> bool:
+    try:
+        metadata: Any = current_call().metadata
+    except LocalProtocolError:  # nobody's call: something of this node's own
+        return False
+    return SENT_ON in metadata

@@ -1,0 +1,63 @@
+"""Hears of leaders, for those who wait for one, or for its end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import anyio
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.keyspace.core.errors import NO_LEADER, STOPPED
+from orbit_net.raft import RaftEventHandler
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net.model import NodeId
+    from orbit_net.raft import RaftConsensus
+
+
+_TIMEOUTS = 3
+"""Election timeouts without a leader after which a member is taken for lost, as in etcd."""
+
+
+class LeaderNews(RaftEventHandler):
+    """Calls ``update()`` when the node of ``consensus`` hears of another leader, or of none."""
+
+    def __init__(self, consensus: RaftConsensus, update: Callable[[], None]) -> None:
+        self._consensus = consensus
+        self._update = update
+        self._changed = Signal()
+
+    async def on_leader_elected(self, leader: NodeId, term: int) -> None:
+        """There is a leader."""
+        self._tell()
+
+    async def on_leader_lost(self, leader: NodeId, term: int) -> None:
+        """There is none."""
+        self._tell()
+
+    def _tell(self) -> None:
+        self._update()
+        self._changed.set()
+
+    async def until_lost(self) -> None:
+        """Wait until there has been no leader for some time, and raise :class:`GRPCError`: etcd's UNAVAILABLE."""
+        patience = _TIMEOUTS * self._consensus.config.election_timeout[1]
+        while True:
+            while self._consensus.get_leader() is not None:
+                await self._changed.wait()
+            with anyio.move_on_after(patience):
+                while self._consensus.get_leader() is None:
+                    await self._changed.wait()
+                continue
+            raise GRPCError(*NO_LEADER)
+
+    async def until_stopped(self) -> None:
+        """Wait until Raft has stopped on this node, and raise :class:`GRPCError` or the cause."""
+        await self._consensus.wait_stopped()
+        raise GRPCError(*STOPPED)
+
+    def __repr__(self) -> str:
+        return f"<LeaderNews of {self._consensus.node_id}: {self._consensus.get_leader()}>"

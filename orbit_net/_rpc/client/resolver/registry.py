@@ -1,0 +1,166 @@
+"""From the text of a target to its resolver, and the register of users' own schemes."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from orbit_net._rpc.client.resolver.resolution import Resolution, ResolvedEndpoint
+from orbit_net._rpc.transport.address import TcpAddress, parse_target, refuse_user, split_dns_server, split_scheme
+from orbit_net._rpc.transport.happy_eyeballs import interleave
+from orbit_net._rpc.transport.socket import lookup
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from orbit_net._rpc.client.resolver.resolution import Resolver
+
+
+class FixedResolver:
+    """Always gives the same endpoints: those of ``ipv4:``, ``ipv6:``, ``unix:``, ``unix-abstract:`` and ``static:``.
+
+    A host that is a name is looked up at each connection attempt.
+    """
+
+    def __init__(self, endpoints: Sequence[ResolvedEndpoint], *, authority: str | None = None) -> None:
+        self._resolution = Resolution(endpoints=tuple(endpoints))
+        self.authority = authority or self._resolution.endpoints[0].addresses[0].authority
+
+    @property
+    def endpoints(self) -> tuple[ResolvedEndpoint, ...]:
+        """What it gives."""
+        return self._resolution.endpoints
+
+    async def resolve(self) -> Resolution:
+        """Return the endpoints. Does not wait."""
+        return self._resolution
+
+    def __repr__(self) -> str:
+        return f"<FixedResolver of {', '.join(endpoint.name for endpoint in self.endpoints)}>"
+
+
+class DnsResolver:
+    """Asks the system for all addresses (A and AAAA) of a host; each of them is an endpoint."""
+
+    def __init__(self, address: TcpAddress) -> None:
+        self._address = address
+        self.authority = address.authority
+
+    @property
+    def address(self) -> TcpAddress:
+        """The name and the port."""
+        return self._address
+
+    async def resolve(self) -> Resolution:
+        """Return an endpoint for each address, families alternating; raises :class:`ConnectError` without any."""
+        address = self._address
+        # Where IPv6 is announced and does not work, the second attempt is IPv4,
+        # and not one more of the same (RFC 8305 §4).
+        found = interleave(await self._lookup())
+        return Resolution(
+            endpoints=tuple(ResolvedEndpoint(addresses=(one,), server_name=address.server_name) for one in found)
+        )
+
+    async def _lookup(self) -> list[TcpAddress]:
+        return await lookup(self._address)
+
+    def __repr__(self) -> str:
+        return f"<DnsResolver of {self._address}>"
+
+
+class DnsServerResolver(DnsResolver):
+    """Queries the DNS server of a target ``dns://server/host:port`` instead of the system's resolver."""
+
+    def __init__(self, address: TcpAddress, server: TcpAddress) -> None:
+        super().__init__(address)
+        self._server = server
+
+    async def _lookup(self) -> list[TcpAddress]:
+        from orbit_net._rpc.transport.dns import lookup_at  # noqa: PLC0415 - few targets name a server
+
+        return await lookup_at(self._server, self._address)
+
+    def __repr__(self) -> str:
+        return f"<DnsResolver of {self._address} at {self._server}>"
+
+
+ResolverFactory: TypeAlias = "Callable[[str], Resolver]"
+"""Makes the resolver of a target, of which it is given all; raises :class:`ConfigurationError` for a bad one."""
+
+_BUILT_IN: Final = frozenset(
+    {"dns", "http", "https", "ipv4", "ipv6", "passthrough", "static", "unix", "unix-abstract"},
+)
+_SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*").fullmatch
+_registered: dict[str, ResolverFactory] = {}
+
+
+def register_resolver(scheme: str, factory: ResolverFactory) -> None:
+    """Have targets ``scheme:…`` resolved by what ``factory`` makes of the whole target, in channels made from now on.
+
+    Raises :class:`ConfigurationError` for a scheme that is built in, is registered already, or is no scheme.
+    """
+    if not _SCHEME(scheme):
+        raise ConfigurationError(f"the scheme {scheme!r} must be lower-case letters, digits, '+', '-' and '.'")
+    if scheme in _BUILT_IN or scheme in _registered:
+        raise ConfigurationError(f"the scheme {scheme!r} has a resolver already")
+    _registered[scheme] = factory
+
+
+def unregister_resolver(scheme: str) -> None:
+    """Forget a registered scheme; channels that use it go on. No effect on one that is not registered."""
+    _registered.pop(scheme, None)
+
+
+def resolver_for(target: str) -> Resolver:
+    """Return the resolver of a target; raises :class:`ConfigurationError` for one that cannot be meant."""
+    scheme, rest = split_scheme(target)
+    factory = _registered.get(scheme)
+    if factory is not None:
+        return factory(target)
+    refuse_user(target)
+    if scheme in ("ipv4", "ipv6"):
+        return FixedResolver([_endpoint(target, f"{scheme}:{part}") for part in _parts(target, rest.lstrip("/"))])
+    if scheme == "static":
+        return FixedResolver([_static(target, part) for part in _parts(target, rest.removeprefix("///"))])
+    server, target = split_dns_server(target)
+    address = parse_target(target)
+    if isinstance(address, TcpAddress) and not address.literal:
+        resolver = DnsResolver(address) if server is None else DnsServerResolver(address, server)
+        if scheme not in ("http", "https") and not re.search(r":\d+$", target):
+            resolver.authority = address.host  # as written: virtual hosts often do not match a name with a port
+        return resolver
+    return FixedResolver([ResolvedEndpoint(addresses=(address,))])
+
+
+def _parts(target: str, text: str) -> list[str]:
+    parts = [part.strip() for part in text.split(",")]
+    if not all(parts):
+        raise ConfigurationError(f"the target {target!r} lists an address that is empty")
+    # Backends are told apart by their addresses: the second would take the place of the first, and with it its weight.
+    if len(set(parts)) < len(parts):
+        raise ConfigurationError(f"the target {target!r} lists an address twice")
+    return parts
+
+
+def _static(target: str, part: str) -> ResolvedEndpoint:
+    """Read ``host:port``, ``host:port;weight=2`` or the same with a Unix socket."""
+    text, semicolon, option = part.partition(";")
+    weight = 1.0
+    if semicolon:
+        key, _, value = option.partition("=")
+        try:
+            # 0 is no weight, so it stands for all that is wrong with the option: one check, one text.
+            weight = float(value) if key == "weight" else 0.0
+        except ValueError:
+            weight = 0.0
+        if not 0 < weight < float("inf"):
+            raise ConfigurationError(f"the target {target!r} has the option {option!r}; allowed: weight=NUMBER above 0")
+    return _endpoint(target, text, weight)
+
+
+def _endpoint(target: str, text: str, weight: float = 1.0) -> ResolvedEndpoint:
+    try:
+        return ResolvedEndpoint(addresses=(parse_target(text),), weight=weight)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"the target {target!r}: {error}") from None

@@ -1,0 +1,82 @@
+"""Responses that are not gRPC: what a proxy or a web server says in the place of the server that was asked.
+
+Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*; media types by RFC 9110 §8.3.1.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.log.escape import printable
+from orbit_net._rpc.http2.deframer import Deframer, MessageError
+from orbit_net.status import Status, status_from_http
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.http2.header_block import HeaderBlock
+
+
+_MEDIA_TYPE: Final = b"application/grpc"
+_ENOUGH: Final = 1_024
+"""Bytes of a body that are looked at; a longer one ends the call without waiting for the rest."""
+_LINE: Final = 200
+"""Characters of its first line that go into a status."""
+
+
+@lru_cache(maxsize=64)
+def is_grpc(content_type: bytes | None) -> bool:
+    """Whether a content type is ``application/grpc``, alone or followed by ``+`` or ``;``, in whatever case."""
+    media_type = (content_type or b"").partition(b";")[0].strip(b" \t").lower()
+    return media_type == _MEDIA_TYPE or media_type.startswith(_MEDIA_TYPE + b"+")
+
+
+def http_fault(block: HeaderBlock) -> tuple[Status, str] | None:
+    """Return the status and the text that a response without ``grpc-status`` has by its headers, None for nothing."""
+    http_status = block.pseudo.get(b":status", b"")
+    if http_status != b"200":
+        return status_from_http(http_status), f"HTTP status {http_status.decode('latin-1')} without grpc-status"
+    content_type = block.get(b"content-type")
+    if not is_grpc(content_type):
+        shown = "missing" if content_type is None else repr(content_type[:64].decode("latin-1"))
+        return Status.UNKNOWN, f"the response is not gRPC: its content-type is {shown}"
+    return None
+
+
+class NonGrpcBody(Deframer):
+    """Takes the place of the deframer for a body that is no messages: keeps the beginning of it, for the status."""
+
+    __slots__ = ("_body", "_headers")
+
+    def __init__(self, headers: HeaderBlock) -> None:
+        super().__init__(0)
+        self._headers = headers
+        self._body = b""
+
+    def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
+        """Keep what there is room for; raises :class:`MessageError` as soon as that is enough."""
+        self._body += data[position : min(end, position + _ENOUGH - len(self._body))]
+        if len(self._body) >= _ENOUGH:
+            raise self._error()
+
+    def finish(self, trailers: HeaderBlock | None) -> HeaderBlock:
+        """Return the block that says how the call ended; raises :class:`MessageError` when it is for HTTP to say."""
+        for block in (trailers, self._headers):
+            # A body that is no messages is not OK, whatever it says.
+            if block is not None and block.get(b"grpc-status") not in (None, b"0"):
+                return block
+        raise self._error()
+
+    def _error(self) -> MessageError:
+        fault = http_fault(self._headers)
+        assert fault is not None
+        status, text = fault
+        # A compressed body has no line that anybody could read.
+        line = "" if self._headers.get(b"content-encoding") else _first_line(self._body)
+        return MessageError(status, f"{text}: {line}" if line else text)
+
+
+def _first_line(body: bytes) -> str:
+    """Return the first line with something on it, made printable and cut."""
+    lines = body.decode("utf-8", "replace").strip().splitlines()
+    line = printable(lines[0]) if lines else ""
+    return line if len(line) <= _LINE else line[: _LINE - 1] + "…"

@@ -1,0 +1,384 @@
+"""TLS over any byte stream, by the standard library's engine.
+
+anyio's own TLS stream drops the alert that says why a handshake failed, writes from the reading side, and hides the
+first bytes of a peer that does not speak TLS. So this is the same engine with a pump of ours: the reader only reads,
+the writer only writes.
+"""
+
+from __future__ import annotations
+
+import ssl
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
+
+import anyio
+from anyio.abc import ByteStream
+from anyio.streams.tls import TLSAttribute
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
+from orbit_net._rpc.transport.loss import LOST, describe_loss
+from orbit_net._rpc.transport.socket_stream import SocketStream
+from orbit_net.errors import ConnectError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+
+_LEAVES_ERRORS: Final = sys.implementation.name == "pypy"
+"""PyPy reads an error of OpenSSL and leaves it in the queue of the thread, where the next engine takes it for its own:
+whoever fails a handshake, or just goes away, would end the connections of others."""
+
+
+def new_engine(
+    context: ssl.SSLContext, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *, host: str | None
+) -> ssl.SSLObject:
+    """Return an engine between two buffers: a client's for ``host``, a server's for None."""
+    engine = context.wrap_bio(incoming, outgoing, server_side=host is None, server_hostname=host)
+    return cast("ssl.SSLObject", _Tidy(engine, context)) if _LEAVES_ERRORS else engine
+
+
+class _Tidy:
+    """An engine that leaves no error behind."""
+
+    def __init__(self, engine: ssl.SSLObject, context: ssl.SSLContext) -> None:
+        self._engine = engine
+        self._context = context
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._engine, name)
+
+    def do_handshake(self) -> None:
+        self._run(self._engine.do_handshake)
+
+    def read(self, most: int) -> bytes:
+        return cast("bytes", self._run(self._engine.read, most))
+
+    def write(self, data: bytes) -> int:
+        return cast("int", self._run(self._engine.write, data))
+
+    def unwrap(self) -> None:
+        self._run(self._engine.unwrap)
+
+    def _run(self, step: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            return step(*arguments)
+        except ssl.SSLWantReadError:
+            raise  # no error, and the usual one
+        except ssl.SSLError:
+            # Nothing else in reach of Python empties the queue than an engine that is made.
+            server = self._engine.server_side
+            self._context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server, None if server else "localhost")
+            raise
+
+
+_VERIFICATION: Final = {
+    2: "is signed by an unknown authority (CA)",
+    9: "is not valid yet",
+    10: "has expired",
+    18: "is signed by itself, and not by a known authority (CA)",
+    19: "is signed by an unknown authority (CA)",
+    20: "is signed by an unknown authority (CA)",
+    21: "is signed by an unknown authority (CA)",
+    23: "is revoked",
+    24: "is signed by a certificate that is no authority (CA)",
+    26: "is not made for this purpose",
+    79: "is signed by a certificate that is no authority (CA)",
+}
+"""OpenSSL's X509_V_ERR codes."""
+
+_REFUSED_CERTIFICATE: Final = {
+    "UNKNOWN_CA": "it is signed by an authority (CA) that is unknown there",
+    "CERTIFICATE_EXPIRED": "it has expired or is not valid yet",
+    "CERTIFICATE_REVOKED": "it is revoked",
+    "CERTIFICATE_UNKNOWN": "it was not acceptable there",
+    "UNSUPPORTED_CERTIFICATE": "it is not made for this purpose",
+    "BAD_CERTIFICATE": "it is broken, or was not acceptable there",
+    "DECRYPT_ERROR": "its signature does not fit",
+    "ACCESS_DENIED": "it gives no access",
+}
+"""Alerts about the certificate of the side that receives them."""
+
+
+def explain(error: ssl.SSLError, *, server: bool, host: str | None = None, has_certificate: bool = True) -> str:
+    """Say which check failed; ``server`` tells our side, ``host`` the name that the server should have."""
+    peer = "client" if server else "server"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _verification(error, peer, host)
+    if isinstance(error, ssl.SSLEOFError):
+        return f"the {peer} closed the connection during the handshake"
+    reason = error.reason or ""
+    alert = reason.partition("ALERT_")[2]
+    if alert in _REFUSED_CERTIFICATE:
+        return f"the {peer} refused our certificate: {_REFUSED_CERTIFICATE[alert]}"
+    # An alert is what the peer has found; without one, the reason is what OpenSSL has found here.
+    match alert or reason:
+        case "CERTIFICATE_REQUIRED":
+            return _required(has_certificate)
+        case "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+            return "the client sent no certificate, and one is required"
+        case "PROTOCOL_VERSION" | "UNSUPPORTED_PROTOCOL" | "VERSION_TOO_LOW" | "INAPPROPRIATE_FALLBACK":
+            return f"the {peer} does not speak a version of TLS that both sides allow"
+        case "NO_APPLICATION_PROTOCOL":
+            return f"the {peer} does not speak HTTP/2 (ALPN h2) on this port"
+        case "NO_SHARED_CIPHER":
+            return "the client offers no cipher that HTTP/2 allows"
+        case "HANDSHAKE_FAILURE" if not server and not has_certificate:
+            return f"the server refused the handshake: it has no cipher in common with us, or {_required(False)}"
+        case "HANDSHAKE_FAILURE":
+            return f"the {peer} refused the handshake: no cipher or certificate suits both sides"
+        case "UNRECOGNIZED_NAME" | "TLSV1_UNRECOGNIZED_NAME":
+            return f"the server does not know the name {host!r}"
+        case "WRONG_VERSION_NUMBER" | "HTTP_REQUEST":
+            return f"the {peer} does not speak TLS on this port"
+    text = (alert or reason).replace("_", " ").lower() or str(error)
+    return f"the {peer} ended TLS with the alert {text!r}" if alert else f"TLS failed: {text}"
+
+
+def _required(has_certificate: bool) -> str:
+    return f"the server requires a client certificate, and {'got none' if has_certificate else 'none is given here'}"
+
+
+def _verification(error: ssl.SSLCertVerificationError, peer: str, host: str | None) -> str:
+    if error.verify_code in (62, 64):
+        return f"the {peer}'s certificate is not for {host!r}: host name mismatch"
+    text = _VERIFICATION.get(error.verify_code)
+    return f"the {peer}'s certificate {text or 'was not accepted: ' + error.verify_message}"
+
+
+_CHUNK: Final = 65_536
+_LINGER: Final = 1.0
+"""Seconds in which a peer that is turned away may read why; a socket that is closed at once is reset."""
+_ALERT: Final = b"\x15\x03\x03\x00\x02\x02\x0a"
+"""A fatal alert, unexpected_message, in the clear: tells a plain-text client that this is TLS."""
+
+
+@set_module("orbit_net.net")
+class TlsStream(ByteStream):
+    """A byte stream that is encrypted; :meth:`handshake` comes first.
+
+    One task may receive while another sends. A peer that closes without a closing alert has closed all the same: what
+    HTTP/2 carries tells by itself whether it is complete. What the reading side provokes (an answer to a KeyUpdate)
+    leaves with the next bytes that are sent, as RFC 8446 §4.6.3 allows. Over a socket of ours it has :meth:`flush` and
+    ``send_now`` as that has.
+    """
+
+    _socket: SocketStream
+    send_now: Callable[[Sequence[bytes | memoryview]], bool]
+
+    def __init__(
+        self,
+        transport: ByteStream,
+        context: ssl.SSLContext,
+        *,
+        host: str | None,
+        has_certificate: bool = True,
+        needs_alpn: bool = True,
+    ) -> None:
+        self._transport = transport
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._server = host is None
+        self._host = host
+        self._has_certificate = has_certificate
+        self._agreeable = ("h2",) if needs_alpn else ("h2", None)
+        self._closing = False
+        self._peer_seen = False
+        self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)
+        self._unsent: ssl.SSLError | None = None
+        self._unread: ssl.SSLError | None = None
+        # What a stream of a user's does not offer cannot be offered over it either.
+        if isinstance(transport, SocketStream):
+            self._socket = transport
+            self.send_now = self._send_now
+
+    # --- the handshake ---------------------------------------------------------------------------
+
+    async def handshake(self) -> None:
+        """Agree with the peer; raises :class:`ConnectError` that says which check failed, the transport closed then.
+
+        Cancellation closes the transport too.
+        """
+        try:
+            await self._handshake()
+        except BaseException:
+            await anyio.aclose_forcefully(self._transport)
+            raise
+
+    async def _handshake(self) -> None:
+        try:
+            await self._agree()
+        except ssl.SSLError as error:
+            await self._turn_away(self._outgoing.read())
+            raise ConnectError(self._explain(error)) from error
+        except LOST as error:
+            raise ConnectError(f"the TLS handshake broke off: {describe_loss(error)}") from error
+        # RFC 9113 §3.2: HTTP/2 over TLS needs ALPN. A peer that did not agree to it would speak HTTP/1.1 next.
+        if self._ssl.selected_alpn_protocol() not in self._agreeable:
+            peer = "client" if self._server else "server"
+            await self._turn_away(self._close_alert())
+            raise ConnectError(f"the {peer} does not speak HTTP/2 on this port: it did not agree to ALPN h2")
+
+    async def _agree(self) -> None:
+        begun = False
+        while True:
+            try:
+                self._ssl.do_handshake()
+            except ssl.SSLWantReadError:
+                pass
+            else:
+                await self._flush()
+                return
+            await self._flush()
+            try:
+                data = await self._transport.receive(_CHUNK)
+            except anyio.EndOfStream:
+                self._incoming.write_eof()
+                continue
+            # A person has forgotten tls= on one side, and this is the error that they read.
+            if not begun and not is_tls(data):
+                await self._turn_away(_ALERT if self._server else b"")
+                raise ConnectError(describe_plain_client(data) if self._server else describe_plain_server(data))
+            begun = True
+            self._incoming.write(data)
+
+    async def _turn_away(self, last_words: bytes) -> None:
+        """Say why, and give the peer time to read it."""
+        with anyio.move_on_after(_LINGER):
+            try:
+                if last_words:
+                    await self._transport.send(last_words)
+                await self._transport.send_eof()
+                # The peer may still be sending: a socket closed with unread bytes is
+                # reset, and the reset overtakes the alert.
+                while self._server:
+                    await self._transport.receive(_CHUNK)
+            except (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError):
+                return
+
+    def _explain(self, error: ssl.SSLError) -> str:
+        return explain(error, server=self._server, host=self._host, has_certificate=self._has_certificate)
+
+    # --- the stream ------------------------------------------------------------------------------
+
+    async def receive(self, max_bytes: int = _CHUNK) -> bytes:
+        """Return what was decrypted; raises :class:`anyio.EndOfStream` at the end.
+
+        Raises :class:`anyio.BrokenResourceError` with the reason when the peer ends TLS: in TLS 1.3 a server that does
+        not accept the client's certificate says so only here.
+        """
+        while True:
+            if not self._closing:
+                try:
+                    data = self._decrypt(max_bytes)
+                # The rest of the record is still on its way.
+                except ssl.SSLWantReadError:
+                    pass
+                except ssl.SSLEOFError:
+                    self._end()
+                except ssl.SSLError as error:
+                    raise anyio.BrokenResourceError(self._explain(error)) from error
+                else:
+                    if not data:
+                        self._end()
+                    self._peer_seen = True
+                    return data
+            try:
+                data = await self._transport.receive()
+            except anyio.EndOfStream:
+                self._incoming.write_eof()
+                if self._closing:
+                    raise
+            else:
+                if not self._closing:
+                    self._incoming.write(data)
+
+    def _end(self) -> NoReturn:
+        if self._peer_seen or self._server:
+            raise anyio.EndOfStream
+        # grpcio's servers refuse a client's certificate without an alert.
+        guess = "have refused our certificate" if self._has_certificate else "require a client certificate"
+        raise anyio.BrokenResourceError(f"the server closed the connection after the TLS handshake; it may {guess}")
+
+    def _decrypt(self, most: int) -> bytes:
+        """Return what is in the records that have arrived: the engine gives them one by one, 16 KiB at most."""
+        if self._unread is not None:
+            raise self._unread
+        data = self._ssl.read(most)
+        if not self._incoming.pending or not data:
+            return data
+        parts, size = [data], len(data)
+        while self._incoming.pending and size < most:
+            try:
+                data = self._ssl.read(most - size)
+            except ssl.SSLWantReadError:
+                break
+            except ssl.SSLError as error:
+                self._unread = error  # what came before it is good
+                break
+            if not data:
+                break
+            parts.append(data)
+            size += len(data)
+        return b"".join(parts)
+
+    def _send_now(self, pieces: Sequence[bytes | memoryview]) -> bool:
+        try:
+            self._ssl.write(b"".join(pieces))
+        except ssl.SSLError as error:
+            self._unsent = error
+            return False
+        return self._socket.send_now((self._outgoing.read(),))
+
+    async def flush(self) -> None:
+        """Send what is left; see :meth:`SocketStream.flush <orbit_net.net.SocketStream.flush>`."""
+        if self._unsent is not None:
+            raise anyio.BrokenResourceError(self._explain(self._unsent)) from self._unsent
+        await self._socket.flush()
+
+    async def send(self, item: bytes) -> None:
+        """Encrypt and send; only one task may, and a cancelled one leaves the stream unusable."""
+        try:
+            self._ssl.write(item)  # all of it: a memory BIO has no end
+        except ssl.SSLError as error:
+            raise anyio.BrokenResourceError(self._explain(error)) from error
+        await self._transport.send(self._outgoing.read())
+
+    async def _flush(self) -> None:
+        if self._outgoing.pending:
+            await self._transport.send(self._outgoing.read())
+
+    def _close_alert(self) -> bytes:
+        self._closing = True
+        with suppress(ssl.SSLError):  # it wants the peer's closing alert too, for which nobody waits
+            self._ssl.unwrap()
+        return self._outgoing.read()
+
+    async def send_eof(self) -> None:
+        """Send the closing alert and close our direction; what still comes in is read and dropped."""
+        alert = self._close_alert()
+        if alert:
+            await self._transport.send(alert)
+        await self._transport.send_eof()
+
+    async def aclose(self) -> None:
+        """Close the transport; :meth:`send_eof` before it is the polite way."""
+        self._closing = True
+        await self._transport.aclose()
+
+    @property
+    def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
+        """Those of the transport, and anyio's for TLS."""
+        engine = self._ssl
+        return {
+            **self._transport.extra_attributes,
+            TLSAttribute.alpn_protocol: engine.selected_alpn_protocol,
+            TLSAttribute.cipher: engine.cipher,
+            TLSAttribute.peer_certificate: lambda: engine.getpeercert(False),
+            TLSAttribute.peer_certificate_binary: lambda: engine.getpeercert(True),
+            TLSAttribute.server_side: lambda: self._server,
+            TLSAttribute.standard_compatible: lambda: False,
+            TLSAttribute.ssl_object: lambda: engine,
+            TLSAttribute.tls_version: engine.version,
+        }

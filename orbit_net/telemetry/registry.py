@@ -1,0 +1,121 @@
+"""Counters, gauges and histograms of what is rare beside calls: connections, actors, transactions, terms of Raft."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+
+from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.observe.histogram import Histogram
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from orbit_net.telemetry.instruments import Instrument
+
+Cell = TypeVar("Cell")
+
+
+Labels: TypeAlias = tuple[str, ...]
+
+OTHER: Final = "other"
+"""The label of what has none of its own (gRFC A66)."""
+
+COUNTING: Final = fork_safe_lock()
+"""Held while a number changes: event loops in several threads share the cells, and ``+=`` is not atomic."""
+
+
+class Tally:
+    """A number that goes up, or up and down."""
+
+    __slots__ = ("number",)
+
+    def __init__(self) -> None:
+        self.number: float = 0
+
+
+class Cells(dict[Labels, Cell]):
+    """A cell for each key, ``cells["/a/b", "dns:///c:1"]``: ``make(labels)`` is called when it is first asked for.
+
+    ``fold`` gives the labels of a key. With ``most`` of them there are no new ones: what comes then shares the cell
+    whose labels are all ``other``, so that neither who calls nor who is called decides how much memory this takes.
+    """
+
+    __slots__ = ("_fold", "_make", "_most", "by_labels")
+
+    def __init__(
+        self, make: Callable[[Labels], Cell], most: int, fold: Callable[[Labels], Labels] | None = None
+    ) -> None:
+        super().__init__()
+        self._make = make
+        self._most = most
+        self._fold = fold
+        self.by_labels: dict[Labels, Cell] = {}
+        """What there is to show. The dictionary itself remembers which cell a key has."""
+
+    def __missing__(self, key: Labels) -> Cell:
+        labels = key if self._fold is None else self._fold(key)
+        with COUNTING:
+            if labels not in self.by_labels and len(self.by_labels) >= self._most:
+                labels = (OTHER,) * len(key)
+            cell = self.by_labels.get(labels)
+            if cell is None:
+                cell = self.by_labels[labels] = self._make(labels)
+            if len(self) < self._most:
+                self[key] = cell
+        return cell
+
+
+Readings: TypeAlias = "Sequence[tuple[Labels, float | Histogram]]"
+"""What was counted for each set of labels."""
+
+Family: TypeAlias = "tuple[Instrument, Readings]"
+
+
+class Tallies:
+    """Keeps the numbers of some instruments, each for at most ``most`` sets of labels."""
+
+    def __init__(self, instruments: Iterable[Instrument], most: int) -> None:
+        self._numbers: dict[Instrument, Cells[Tally]] = {}
+        self._spreads: dict[Instrument, Cells[Histogram]] = {}
+        for one in instruments:
+            if one.kind == "histogram":
+                self._spreads[one] = Cells(partial(_spread, one), most)
+            else:
+                self._numbers[one] = Cells(_tally, most)
+
+    def add(self, instrument: Instrument, *labels: str, number: float = 1) -> None:
+        """Count one more, or change a gauge by ``number``."""
+        with COUNTING:
+            self._numbers[instrument][labels].number += number
+
+    def set(self, instrument: Instrument, *labels: str, number: float) -> None:
+        """Have a gauge say ``number``."""
+        self._numbers[instrument][labels].number = number
+
+    def record(self, instrument: Instrument, *labels: str, value: float) -> None:
+        """Count a value of a histogram."""
+        with COUNTING:
+            self._spreads[instrument][labels].record(value)
+
+    def forget_gauges(self) -> None:
+        """Forget how things are: nobody tells any more how they change."""
+        for instrument, numbers in self._numbers.items():
+            if instrument.kind == "gauge":
+                numbers.clear()
+                numbers.by_labels.clear()
+
+    def families(self) -> Iterator[Family]:
+        """Yield what was counted."""
+        for instrument, numbers in self._numbers.items():
+            yield instrument, [(labels, tally.number) for labels, tally in list(numbers.by_labels.items())]
+        for instrument, spreads in self._spreads.items():
+            yield instrument, list(spreads.by_labels.items())
+
+
+def _tally(_: Labels) -> Tally:
+    return Tally()
+
+
+def _spread(instrument: Instrument, _: Labels) -> Histogram:
+    return Histogram(instrument.bounds)
