@@ -140,7 +140,7 @@ class Operator:
         cluster.start([name])
         await cluster.wait([name], lambda report: True)
         if self._raft:
-            await self._disturbed(f"members add {at} http://{cluster.address(name)}", done="has a vote already")
+            await self._disturbed(f"members add {at} http://{cluster.address(name)}", done="is already a voter")
         await self._set_members([*self._members, name])
         await cluster.wait_healthy(self._members)
         return name

@@ -107,7 +107,7 @@ async def elections(caplog):
         await consensus.start(transport)
         await transport.broadcast_heartbeat(nodes[1:], AppendEntriesRequest(1, "default:a", "default:b", 0, 0))
         await until(
-            lambda: found(caplog, "… has no connection to … at …, and goes on trying: …", least=logging.WARNING)
+            lambda: found(caplog, "… cannot reach Raft peer … at …, retrying: …", least=logging.WARNING)
         )
 
 

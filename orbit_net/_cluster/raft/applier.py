@@ -1,4 +1,4 @@
-"""What is committed, on its way to the state machine."""
+"""Applies committed entries and snapshots to the state machine, in bounded batches."""
 
 from __future__ import annotations
 
@@ -24,27 +24,27 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.raft")
 
 _ENTRIES: Final = 1_000
-"""Entries that are applied in one go: others have their turns between."""
+"""Maximum entries per batch, so that other tasks can run between batches."""
 _WORK: Final = 2_000
-"""Units of work in one go, for a state machine that applies commands in steps. A unit is a few microseconds."""
+"""Maximum work units per batch, for a state machine that applies commands in steps. A unit is a few microseconds."""
 
 
 class MachineFailed(RaftError):
-    """The state machine cannot have the state that it has to have."""
+    """The state machine failed to restore a snapshot, so its state is unknown."""
 
 
 class Applier:
-    """Applies entries and restores snapshots in their order, a little in each :meth:`work`; ``waiters`` hear of it.
+    """Applies entries and restores snapshots in log order, one batch per :meth:`work`, and resolves ``waiters``.
 
-    ``index`` is how far the state machine is.
+    ``index`` is the last applied index.
     """
 
     def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int) -> None:
         self.index = index
         self.busy = False
-        """Whether there is something to do."""
+        """Whether work is pending."""
         self.grown = 0
-        """Bytes of commands that were applied."""
+        """Total bytes of applied commands."""
         self._machine = machine
         self._waiters = waiters
         self._queue: deque[Entry | Snapshot] = deque()
@@ -54,7 +54,7 @@ class Applier:
         self._budget = 0
 
     def take(self, ready: Ready, leader: str | None) -> None:
-        """Take over what the core hands out for the state machine."""
+        """Queue the snapshot, committed entries and confirmed reads of a ``Ready``."""
         if ready.snapshot is not None:
             self._queue.append(ready.snapshot)
         self._queue.extend(ready.committed)
@@ -63,7 +63,7 @@ class Applier:
         self.busy = True
 
     def work(self) -> None:
-        """Do a part of what waits. Raises :class:`MachineFailed` where a snapshot cannot be restored."""
+        """Apply one batch. Raises :class:`MachineFailed` if a snapshot cannot be restored."""
         self._budget = _WORK
         for _ in range(min(_ENTRIES, len(self._queue))):
             first = self._queue[0]
@@ -80,7 +80,7 @@ class Applier:
         self.busy = bool(self._queue)
 
     def _restore(self, snapshot: Snapshot) -> bool:
-        """Take one step; return whether it was the last. What is left by a failure may be of no moment of the log."""
+        """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
         if self._restoring is None:
             self._restoring = restoring(self._machine, snapshot.data)
         try:
@@ -97,9 +97,9 @@ class Applier:
         return True
 
     def _apply(self, entry: Entry) -> None:
-        """Apply one entry; what the state machine raises is the proposer's, and the same on every node.
+        """Apply one entry. An exception of the state machine is deterministic and goes to the proposer.
 
-        An exception that would end more than the call of whoever gets it is told as a RaftError, and logged.
+        An exception that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
         """
         if entry.term > self._waiters.term:
             self._waiters.reached(entry.index, entry.term)
@@ -109,11 +109,11 @@ class Applier:
                 result = self._execute(entry)
             except Exception as error:  # noqa: BLE001 - a state machine may raise anything
                 if not self._waiters.failed(entry, error):
-                    _log.debug("applying %d raised %s", entry.index, shown(error))
+                    _log.debug("applying entry %d raised %s", entry.index, shown(error))
                 return
             except BaseException as error:  # noqa: BLE001 - likewise
                 reraise_fatal(error)
-                _log.error("applying %d failed", entry.index, exc_info=True)
+                _log.error("applying entry %d failed", entry.index, exc_info=True)
                 failure = RaftError(f"the state machine failed with {type(error).__name__}")
                 failure.__cause__ = error
                 self._waiters.failed(entry, failure)
@@ -150,7 +150,7 @@ def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, N
 
 
 def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]:
-    """Replace the state of ``machine``, a little in each step."""
+    """Restore ``machine`` from snapshot data, yielding between steps."""
     if is_incremental(machine):
         yield from machine.restore_pieces(iter(data))
     else:

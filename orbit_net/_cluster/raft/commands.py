@@ -1,4 +1,4 @@
-"""What entries of the log say, as JSON in the form of serde's enums, which Orbit-RS reads and writes."""
+"""Raft log commands, encoded as JSON in serde's enum format for compatibility with Orbit-RS."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class HeartBeat:
-    """Changes nothing: ``"HeartBeat"``."""
+    """A no-op command, encoded as ``"HeartBeat"``."""
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class ElectLeader:
-    """Names a leader for the application: ``{"ElectLeader": {"key": …, "namespace": …}}``."""
+    """A command that announces a leader to the application: ``{"ElectLeader": {"key": …, "namespace": …}}``."""
 
     node_id: NodeId
 
@@ -31,7 +31,7 @@ class ElectLeader:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class CoordinatorAssignment:
-    """Makes a node the coordinator of a transaction."""
+    """A command that assigns a transaction to a coordinator node."""
 
     transaction_id: str
     coordinator: NodeId
@@ -40,7 +40,7 @@ class CoordinatorAssignment:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class NodeJoin:
-    """A node that becomes a member, and where it is reached."""
+    """A command that adds a member, with its address."""
 
     node_id: NodeId
     address: str = ""
@@ -49,7 +49,7 @@ class NodeJoin:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class NodeLeave:
-    """A node that is a member no more."""
+    """A command that removes a member."""
 
     node_id: NodeId
 
@@ -57,7 +57,7 @@ class NodeLeave:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class UserCommand:
-    """Any other JSON value: yours."""
+    """An application-defined command: any other JSON value."""
 
     value: Any
 
@@ -68,7 +68,7 @@ RaftCommand: TypeAlias = HeartBeat | ElectLeader | CoordinatorAssignment | NodeJ
 def encode_command(command: RaftCommand) -> bytes:
     """Return the JSON text of a command; raises :class:`EncodeError` for a value that JSON cannot hold."""
     match command:
-        case UserCommand(value):  # first: the others are rare
+        case UserCommand(value):  # the common case first
             pass
         case HeartBeat():
             value = "HeartBeat"
@@ -89,11 +89,11 @@ def encode_command(command: RaftCommand) -> bytes:
 
 
 def decode_command(data: bytes) -> RaftCommand:
-    """Read a command; raises :class:`DecodeError` for what is not JSON, or a known kind with the wrong fields."""
+    """Decode a command. Raises :class:`DecodeError` for invalid JSON, or a known command with wrong fields."""
     try:
         value = read_json(data, allow_nan=True)
     except ValueError as error:
-        raise DecodeError(f"{data[:100]!r} is not a command: {error}") from error
+        raise DecodeError(f"invalid Raft command {data[:100]!r}: {error}") from error
     if value == "HeartBeat":
         return HeartBeat()
     if isinstance(value, dict) and len(value) == 1:
@@ -102,8 +102,8 @@ def decode_command(data: bytes) -> RaftCommand:
             try:
                 return _KNOWN[kind](fields)
             except (KeyError, TypeError, AttributeError, ConfigurationError, CodecError) as error:
-                raise DecodeError(f"{data[:100]!r} is not a {kind}: {error!r}") from error
-    # A kind that is not known is a user's own, or one of a later version: either way the log goes on.
+                raise DecodeError(f"invalid {kind} command {data[:100]!r}: {error!r}") from error
+    # An unknown kind belongs to the application or to a later version. It must not block the log.
     return UserCommand(value)
 
 
@@ -117,7 +117,7 @@ def _node_of(fields: dict[str, Any]) -> NodeId:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{value!r} is not text")
+        raise TypeError(f"expected a string, got {value!r}")
     return value
 
 

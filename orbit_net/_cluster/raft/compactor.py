@@ -1,4 +1,4 @@
-"""Snapshots of a node's own state, after which the log may shrink (§7)."""
+"""Log compaction: takes snapshots of the local state machine and truncates the log (Raft §7)."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ _log = logging.getLogger("orbit_net.raft")
 
 _PIECE: Final = 1_048_576
 _ENTRY: Final = 200
-"""Bytes that an entry takes in memory beside its command."""
+"""Memory overhead of an entry in bytes, excluding its command."""
 _LARGE: Final = 67_108_864
-"""Bytes of log that are worth a snapshot, however few entries they are."""
+"""Log size in bytes that triggers a snapshot regardless of the number of entries."""
 
 
 class Compactor:
-    """Takes a snapshot when the log has become long, for a state as large as it is, and lets the core know.
+    """Takes a snapshot when the log has grown enough, and then compacts the core's log.
 
-    At least ``threshold`` entries or 64 MiB, and as many bytes of log as the last snapshot had: so an entry costs the
-    same whatever the size of the state, and the log takes no more room than that. ``failed`` gets the error of the
-    storage.
+    A snapshot is due after ``threshold`` entries or 64 MiB, provided that the log is at least as large as the last
+    snapshot. This keeps the amortised cost per entry independent of the state size. ``failed`` is called with any
+    storage error.
     """
 
     def __init__(
@@ -58,23 +58,23 @@ class Compactor:
         self._applier = applier
         self._threshold = threshold
         self._failed = failed
-        self._at = core.log.snapshot.index  # the last index at which a snapshot was taken, or could not be
-        self._grown = 0  # what the applier had grown by then
+        self._at = core.log.snapshot.index  # index of the last snapshot attempt
+        self._grown = 0  # applier.grown at that attempt
         self.size = 0
-        """Bytes of the last snapshot that was taken."""
-        self._begun: tuple[Snapshot, _Pieces, int] | None = None
+        """Size of the last snapshot in bytes."""
+        self._started: tuple[Snapshot, _Pieces, int] | None = None
         self.stopped = False
         self._work = Signal()
 
     def look(self) -> None:
-        """Begin a snapshot if one is due; the state is that of this moment. Returns at once."""
+        """Start a snapshot of the current state if one is due. Does not block."""
         log, applier = self._core.log, self._applier
         at = max(log.snapshot.index, self._at)
         since = applier.index - at
         size = applier.grown - self._grown + since * _ENTRY
-        if (since < self._threshold and size < _LARGE) or self._begun is not None or applier.busy:
+        if (since < self._threshold and size < _LARGE) or self._started is not None or applier.busy:
             return
-        # One from the leader is still on its way to the disk: what was there before has no part in the log any more.
+        # A snapshot from the leader is still being written, and it supersedes the current state.
         if self._storage.snapshot.index < log.snapshot.index:
             return
         if size < self.size:
@@ -84,9 +84,9 @@ class Compactor:
         assert term is not None
         pieces = self._pieces()
         if pieces is not None:
-            # A follower that is a little behind gets entries from the kept half, and not a snapshot of everything.
+            # Keep half of the entries, so that a slightly lagging follower does not need a snapshot.
             keep = since // 2
-            self._begun = Snapshot(applier.index, term, log.membership_at(applier.index)), pieces, keep
+            self._started = Snapshot(applier.index, term, log.membership_at(applier.index)), pieces, keep
             self._work.set()
 
     def _pieces(self) -> _Pieces | None:
@@ -95,35 +95,35 @@ class Compactor:
                 return _Pieces(self, iter(self._machine.snapshot_pieces()))
             data: Any = cast("StateMachine", self._machine).snapshot()
             if not isinstance(data, bytes):
-                raise TypeError(f"a snapshot is bytes, not {type(data).__name__}")
+                raise TypeError(f"snapshot() must return bytes, not {type(data).__name__}")
         except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
             reraise_fatal(error)
-            self._note(self._at, error)
+            self._log_failure(self._at, error)
             return None
         return _Pieces(self, (data[at : at + _PIECE] for at in range(0, len(data), _PIECE)))
 
-    def _note(self, index: int, error: BaseException) -> None:
-        """Nothing is lost but room in the log."""
-        _log.error("no snapshot was taken at %d", index, exc_info=error)
+    def _log_failure(self, index: int, error: BaseException) -> None:
+        """Log a failed snapshot. No data is lost; the log only stays longer."""
+        _log.error("failed to take a snapshot at index %d", index, exc_info=error)
 
     # --- storing ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Store what was begun, until cancelled or failed."""
+        """Write started snapshots to storage, until cancelled or the storage fails."""
         while True:
-            while self._begun is None:
+            while self._started is None:
                 await self._work.wait()
-            snapshot, pieces, keep = self._begun
+            snapshot, pieces, keep = self._started
             raised = await self._store(snapshot, pieces, snapshot.index - keep)
             if isinstance(raised, _NotTaken):
                 if raised.__cause__ is not None:
-                    self._note(snapshot.index, raised.__cause__)
+                    self._log_failure(snapshot.index, raised.__cause__)
             elif raised is not None:
                 self._failed(as_storage_error(self._storage, raised))
                 return
             else:
                 self._compact(keep)
-            self._begun = None
+            self._started = None
 
     async def _store(self, snapshot: Snapshot, pieces: _Pieces, first: int) -> BaseException | None:
         if self._storage.blocking:
@@ -140,24 +140,24 @@ class Compactor:
 
     def _compact(self, keep: int) -> None:
         stored = self._storage.snapshot
-        if stored.index > self._core.log.snapshot.index:  # else one from the leader came meanwhile
+        if stored.index > self._core.log.snapshot.index:  # otherwise a newer snapshot has arrived from the leader
             self._core.compact(stored, keep=keep)
             if observed.raft is not None:
-                from orbit_net._base.observe.raft import SnapshotTaken  # noqa: PLC0415 - few observe
+                from orbit_net._base.observe.raft import SnapshotTaken  # noqa: PLC0415 - loaded only when observed
 
                 observed.raft.tell(SnapshotTaken(self._core.id, stored.index, self.size))
 
     def stop(self) -> None:
-        """Draw nothing more from the state machine: a large state would keep a node that ends."""
+        """Abandon the snapshot in progress, so that a large state does not delay shutdown."""
         self.stopped = True
 
 
 class _NotTaken(Exception):
-    """The state machine has not given its state; the cause is what it raised, if it did."""
+    """The snapshot was abandoned. If the state machine raised an exception, that is the cause."""
 
 
 class _Pieces:
-    """What a state machine hands out, drawn in the event loop, one piece after the other."""
+    """The chunks of a snapshot, read from the state machine one at a time on the event loop."""
 
     def __init__(self, owner: Compactor, pieces: Iterator[bytes]) -> None:
         self._owner = owner
@@ -165,13 +165,13 @@ class _Pieces:
         self._size = 0
 
     def draw(self) -> bytes | None:
-        """Return the next piece, None at the end. Raises :class:`_NotTaken`."""
+        """Return the next chunk, or None at the end. Raises :class:`_NotTaken`."""
         if self._owner.stopped:
             raise _NotTaken
         try:
             piece: Any = next(self._pieces, None)
             if piece is not None and not isinstance(piece, bytes):
-                raise TypeError(f"a piece of a snapshot is bytes, not {type(piece).__name__}")
+                raise TypeError(f"snapshot_pieces() must yield bytes, not {type(piece).__name__}")
         except BaseException as error:
             reraise_fatal(error)
             raise _NotTaken from error
@@ -182,6 +182,6 @@ class _Pieces:
         return piece
 
     def from_thread(self) -> Iterator[bytes]:
-        """Yield the pieces in a worker thread."""
+        """Iterate over the chunks from a worker thread."""
         while (piece := from_thread.run_sync(self.draw)) is not None:
             yield piece

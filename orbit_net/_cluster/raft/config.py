@@ -1,4 +1,4 @@
-"""The settings of a node: its times, and those of the core."""
+"""Configuration of a Raft node."""
 
 from __future__ import annotations
 
@@ -28,17 +28,20 @@ from orbit_net.model import NodeId
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
-    """Times in seconds, or as :class:`~datetime.timedelta`.
+    """Timeouts and limits of a Raft node. Times are seconds or :class:`~datetime.timedelta`.
 
-    ``election_timeout`` is the range of the random time after which a silent leader is taken for lost; the paper's 150
-    to 300 ms (§9.3) suit nodes in one place. ``heartbeat_interval`` leaves room for two lost heartbeats. ``tick`` is
-    the grain of both; within two of them the others apply what the leader has applied. After ``snapshot_threshold``
-    applied entries, or 64 MiB of them, the log is compacted; half of it stays, so that a member that is a little behind
-    needs no snapshot. Snapshots of other nodes may have ``max_snapshot`` bytes. ``proposal_timeout`` bounds a proposal
-    or a read whose caller gives no time. ``core`` holds what has nothing to do with time.
-
-    ``trusted`` names the nodes of another kind (Orbit-RS) that are known to keep their log and their votes over a
-    crash: what they say counts as a promise. One that does not keep them loses what was acknowledged to callers.
+    Args:
+        election_timeout: Range of the randomised election timeout. The default, 150 to 300 ms, is that of the Raft
+            paper (§9.3) and suits one data centre.
+        heartbeat_interval: Time between the leader's heartbeats. The default tolerates two lost heartbeats.
+        tick: Resolution of both timers. Followers learn of a commit within two ticks.
+        snapshot_threshold: Applied entries after which the log is compacted; 64 MiB of entries also trigger it. Half of
+            them are kept, so that a slightly lagging member needs no snapshot.
+        max_snapshot: Maximum size of a received snapshot, in bytes.
+        proposal_timeout: Default timeout of proposals and reads.
+        trusted: Orbit-RS nodes that are known to persist their log and votes, and so count towards a quorum. Listing
+            one that does not can lose acknowledged writes.
+        core: Batch sizes, flow control and optional features of the algorithm.
     """
 
     election_timeout: SecondsRange = seconds_range(0.15, 0.3)
@@ -54,12 +57,12 @@ class RaftConfig:
         settle(self, "heartbeat_interval", "tick", "proposal_timeout")
         object.__setattr__(self, "election_timeout", _range(self.election_timeout))
         low, high = self.election_timeout
-        # §5.6: broadcastTime ≪ electionTimeout ≪ MTBF. A timeout below the heartbeat would depose every leader in good
-        # health, and one without a range would have all stand for election at once.
+        # §5.6: broadcastTime ≪ electionTimeout ≪ MTBF. A timeout below the heartbeat interval would depose healthy
+        # leaders, and one without a range would cause split votes.
         if not 0 < self.tick <= self.heartbeat_interval < low < high:
             raise ConfigurationError(
                 f"tick {self.tick:g}, heartbeat_interval {self.heartbeat_interval:g} and election_timeout "
-                f"{low:g}–{high:g} have to rise in this order"
+                f"{low:g}–{high:g} must be in increasing order"
             )
         wholes(self, "snapshot_threshold", "max_snapshot")
         given: Any = self.trusted
@@ -69,11 +72,11 @@ class RaftConfig:
         self.in_ticks()
 
     def limit(self, timeout: Timeout) -> float:
-        """Return the seconds that a caller gives, or ``proposal_timeout``."""
+        """Return ``timeout`` in seconds, or ``proposal_timeout`` if it is None."""
         return self.proposal_timeout if timeout is None else timeout_of(timeout)
 
     def in_ticks(self) -> CoreConfig:
-        """Return the settings of the core; checks them."""
+        """Return the validated :class:`CoreConfig`, with the timeouts converted to ticks."""
         low, high = self.election_timeout
         return replace(
             self.core,
@@ -87,6 +90,6 @@ class RaftConfig:
 def _range(given: Any) -> tuple[float, float]:
     name = "RaftConfig.election_timeout"
     if not isinstance(given, (tuple, list)) or len(given) != 2:
-        raise invalid_argument(name, given, "a pair: the least and the greatest time")
+        raise invalid_argument(name, given, "a pair (minimum, maximum) of durations")
     low, high = given
     return duration(f"{name}[0]", low), duration(f"{name}[1]", high)

@@ -1,4 +1,4 @@
-"""One node of a Raft cluster, as its application sees it."""
+"""The application's interface to a Raft node: proposals, linearizable reads and membership changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import HardState, Snapshot
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
-from orbit_net._cluster.raft.notifications import CoreNews, EventNotifier
+from orbit_net._cluster.raft.notifications import EventNotifier, StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.routing import MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
@@ -52,18 +52,18 @@ if TYPE_CHECKING:
 def recover(
     node: str, first: Membership, storage: Storage, machine: AnyStateMachine, *, config: CoreConfig, random: Random
 ) -> RaftCore:
-    """Load what ``storage`` has, restore the state of ``machine`` from it, and return the core. Blocks.
+    """Load ``storage``, restore ``machine`` from its snapshot, and return the core. Blocks.
 
-    ``first`` are the members of a new cluster; they count where nothing was ever stored. Raises :class:`StorageError`,
-    and what the machine raises.
+    ``first`` is the initial membership, used only if the storage is empty. Raises :class:`StorageError`, or the state
+    machine's exception.
     """
     stored = storage.load()
     snapshot, hard_state = stored.snapshot, stored.hard_state
     if stored.empty:
-        # The cluster may have a log, and this node a part in it that it has forgotten: the others will tell.
+        # The node may be an existing member that has lost its disk. The other members' responses will show.
         hard_state = HardState(newcomer=True)
     if stored.empty and first.voters:
-        # The first members stand in a snapshot of nothing: later ones are known even if this list changes.
+        # Store the initial membership in an empty snapshot, so that a later change of the argument has no effect.
         snapshot = Snapshot(membership=first)
         storage.persist(hard_state, snapshot, ())
     if snapshot.index:
@@ -76,16 +76,24 @@ def recover(
 
 @set_module("orbit_net.raft")
 class RaftConsensus(Openable):
-    """A member of a cluster, or a node that is about to be added to one.
+    """A Raft node: replicates commands to the cluster and applies the committed ones to a state machine.
 
-    ``cluster_nodes`` are the first voters, the same on each of them; they only count while ``storage`` is empty. A node
-    that joins an existing cluster is given none, and is added by :meth:`add_node` on the leader. ``state_machine`` is
-    applied to what is committed; ``storage`` keeps everything in memory by default, which is no use against crashes;
-    ``handlers`` are told of leaders and terms; ``random`` spreads the elections. ``security`` says who the other nodes
-    are, and how this one shows them who it is; its transport and its server go by it too.
+    The constructor needs no event loop. ``async with`` owns the background tasks, and :meth:`start` starts the node. If
+    the storage fails, the node stops and all waiting methods raise.
 
-    Making one needs no event loop; ``async with`` owns its tasks, and :meth:`start` begins. Should the storage fail,
-    the node stops and every method that waits raises: a node must not promise what it cannot keep.
+    Args:
+        node_id: This node's ID.
+        cluster_nodes: The initial voters, identical on each of them. Ignored once ``storage`` has data. Leave it empty
+            to join an existing cluster through :meth:`add_node` on the leader.
+        config: Timeouts and limits.
+        state_machine: Receives the committed commands.
+        storage: Persists the log and votes. The default keeps them in memory, so they do not survive a crash.
+        handlers: Notified of leader and term changes.
+        random: Source of the election timeout jitter.
+        security: Mutual authentication of the nodes. The transport and the server use it too.
+
+    Raises:
+        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``.
 
     Example::
 
@@ -110,11 +118,11 @@ class RaftConsensus(Openable):
         security: ClusterSecurity | None = None,
     ) -> None:
         if cluster_nodes and node_id not in cluster_nodes:
-            raise ConfigurationError(f"{node_id} is not among the cluster's nodes; to join a cluster, name none")
+            raise ConfigurationError(f"{node_id} is not in cluster_nodes; to join an existing cluster, leave it empty")
         self.node_id = node_id
         self.config = config or RaftConfig()
         self.replies = ReplyRouter()
-        """Where the service leaves the way back to other nodes."""
+        """Routes responses to the incoming calls that carried the requests."""
         self.storage: Storage = MemoryStorage() if storage is None else storage
         self.snapshots = SnapshotIntake(self.config.max_snapshot, getattr(storage, "directory", None))
         self.recognition = PeerAuthenticator(node_id, security)
@@ -122,43 +130,43 @@ class RaftConsensus(Openable):
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self._random = random or Random()
         self.events = EventNotifier(handlers)
-        """Tells handlers of leaders and terms; it may be given more of them."""
-        self._news = CoreNews(str(node_id), self.events, self.get_leader)
+        """Notifies event handlers of leader and term changes. Handlers can be added later."""
+        self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self._driver: Driver | None = None
         self._router: MessageRouter | None = None
         self._tasks = TaskOwner("a RaftConsensus")
         self._conditions = Conditions()
         self._stopped = anyio.Event()
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Begin; :meth:`start` comes next. Raises :class:`ConfigurationError` the second time."""
+        """Open the node's task scope; call :meth:`start` next. Raises :class:`ConfigurationError` if reopened."""
         await self._tasks.open()
         return self
 
     async def aclose(self) -> None:
-        """Stop, tell those who wait, and close the storage."""
+        """Stop the node, fail all waiting calls, and close the storage."""
         try:
             await self._tasks.close()
         finally:
-            self._stop()  # a task that is cancelled before it begins never says so
+            self._stop()  # a task that is cancelled before it starts does not run its finally block
             self.storage.close()
 
     async def start(self, transport: RaftTransport) -> None:
-        """Load what is stored and take part from now on.
+        """Recover from storage and start participating in the cluster.
 
-        Raises :class:`StorageError`, or :class:`ConfigurationError` for an incomplete transport; nothing was started
-        then.
+        Raises :class:`StorageError`, or :class:`ConfigurationError` for an incomplete transport. In both cases nothing
+        has been started.
         """
         if not self._tasks.running:
-            raise ConfigurationError("start needs 'async with RaftConsensus(...) as consensus' around it")
+            raise ConfigurationError("start() must be called inside 'async with RaftConsensus(...) as consensus'")
         if self._driver is not None:
-            raise ConfigurationError("a RaftConsensus can be started once; make a new one")
+            raise ConfigurationError("a RaftConsensus can be started only once; create a new one")
         missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
         if missing:
             raise ConfigurationError(
-                f"{type(transport).__name__} is no RaftTransport: it lacks {' and '.join(missing)}. Raft sends its "
+                f"{type(transport).__name__} is not a RaftTransport: it lacks {' and '.join(missing)}. Raft sends its "
                 "messages through these methods; subclass GrpcRaftTransport to inherit them"
             )
         load = partial(recover, config=self.config.in_ticks(), random=self._random)
@@ -167,7 +175,7 @@ class RaftConsensus(Openable):
         router = self._router = MessageRouter(str(self.node_id), self.replies, transport)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)
-        # Before the first turn, which may have something to send.
+        # Start the transport first: the driver's first iteration may already send messages.
         await self._tasks.start(transport.run, self)
         self._tasks.start_soon(self._run, self._driver)
         self._tasks.start_soon(self.events.run)
@@ -187,32 +195,34 @@ class RaftConsensus(Openable):
             self._on_turn()
 
     async def wait_stopped(self) -> None:
-        """Wait until the node has stopped.
+        """Wait until the node has stopped, and raise the cause if it failed.
 
-        Raises why if it did so by itself: a :class:`StorageError`, a :class:`RaftError` for a state machine that cannot
-        restore a snapshot or for members that have another cluster ID, an internal one. Raises
-        :class:`ConfigurationError` at once before :meth:`start`.
+        Raises:
+            StorageError: The storage failed.
+            RaftError: The state machine could not restore a snapshot, or the other members have a different cluster ID.
+            ConfigurationError: The node was not started.
         """
         driver = self._started()
         await self._stopped.wait()
         if driver.failure is not None:
             raise driver.failure
 
-    # --- what applications ask -------------------------------------------------------------------
+    # --- application interface -------------------------------------------------------------------
 
     async def propose(self, command: RaftCommand, *, timeout: Timeout = None) -> Applied:
-        """Have ``command`` applied on every node; return when it is applied on this one.
+        """Replicate ``command`` and return once it has been applied on this node.
 
-        :class:`NodeJoin` and :class:`NodeLeave` change the members as :meth:`add_node` and :meth:`remove_node` do.
-        Raises :class:`NotLeader` or :class:`ProposalDropped` when it is certain not to be applied, as where too few
-        members keep a log (nodes of Orbit-RS keep none); and :class:`OutcomeUnknown` after ``timeout`` seconds
-        (``proposal_timeout`` by default) or when this node stops. What the state machine raised is raised as it is, if
-        it is an Exception, and else as a :class:`RaftError`.
+        :class:`NodeJoin` and :class:`NodeLeave` act like :meth:`add_node` and :meth:`remove_node`. An
+        :class:`Exception` of the state machine is re-raised here; any other becomes a :class:`RaftError`. If the caller
+        is cancelled, the command may or may not be applied.
 
-        This and the other methods raise :class:`ConfigurationError` at once before :meth:`start`, and those that need
-        the others' answers a :class:`RaftError` at once after this node has stopped.
-
-        Cancellation: the command may be applied or not.
+        Raises:
+            NotLeader: This node is not the leader. The command will not be applied.
+            ProposalDropped: The command was rejected or overwritten and will not be applied, for example because no
+                majority persists its log (Orbit-RS nodes do not).
+            OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile.
+            RaftError: The node had already stopped.
+            ConfigurationError: The node was not started.
         """
         if isinstance(command, NodeJoin):
             return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
@@ -228,33 +238,33 @@ class RaftConsensus(Openable):
         finally:
             driver.timers.cancel(timer)
             driver.forget(waiter)
-        # Asked of the waiter and not of the time: the result may have come in the very turn in which that was up.
+        # Check the waiter, not the clock: the result may have arrived in the same iteration as the timeout.
         if not waiter.done:
-            raise OutcomeUnknown("the proposal was not applied in time; it may still be")
+            raise OutcomeUnknown("the proposal timed out; it may still be applied")
         return waiter.index, waiter.take()
 
     async def read_index(self, *, timeout: Timeout = None) -> int:
-        """Return once the state machine here holds everything that was applied anywhere before this call (thesis §6.4).
+        """Wait until the local state machine has applied everything committed before this call; return that index.
 
-        What is read from the state machine right after it is linearizable. Returns the index. Raises
-        :class:`NotLeader`; :class:`OutcomeUnknown` after ``timeout`` seconds.
+        A read of the state machine directly afterwards is linearizable (ReadIndex, thesis §6.4). Raises
+        :class:`NotLeader`, or :class:`OutcomeUnknown` after ``timeout`` seconds.
         """
         driver = self._running()
         _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
         return int(index)
 
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows; :meth:`read_index` makes sure."""
+        """Return whether this node believes it is the leader. :meth:`read_index` confirms that with a quorum."""
         return self._driver is not None and self._driver.is_leader
 
     def get_leader(self) -> NodeId | None:
-        """Return the leader that this node knows."""
+        """Return the current leader, or None if none is known."""
         if self._driver is None or self._driver.core.leader is None or self._driver.stopped:
             return None
         return NodeId.parse(self._driver.core.leader)
 
     def get_current_term(self) -> int:
-        """Return the term that this node knows."""
+        """Return this node's current term."""
         return self._started().core.term
 
     def get_cluster_nodes(self) -> list[NodeId]:
@@ -262,17 +272,20 @@ class RaftConsensus(Openable):
         return sorted(NodeId.parse(node) for node in self._started().core.log.membership.voters)
 
     def status(self) -> CoreStatus:
-        """Return what this node knows: role, term, indexes, members, and how far the others are while it leads."""
+        """Return this node's role, term, log indexes and membership, and on a leader each follower's match index."""
         return self._started().core.status()
 
     @property
     def logless(self) -> frozenset[str]:
-        """The names of the nodes whose last answer was no promise: they keep no log, and do not count."""
+        """Names of the members that persist no log, and so do not count towards a quorum."""
         return self._started().core.promises.logless
 
     @property
     def newcomers(self) -> frozenset[str]:
-        """The names of those that do not count yet, as their log is new: a node knows its own, the leader others'."""
+        """Names of the members that started with an empty log and do not count towards a quorum until they catch up.
+
+        A leader knows all of them; any other node reports only itself.
+        """
         core = self._started().core
         return core.promises.newcomers | ({core.id} if core.newcomer else set())
 
@@ -288,25 +301,34 @@ class RaftConsensus(Openable):
         return leader
 
     async def transfer_leadership(self, target: NodeId, *, timeout: Timeout = None) -> None:
-        """Hand leadership to ``target`` and wait until this node follows (thesis §3.10).
+        """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).
 
-        Raises :class:`NotLeader`, or :class:`ProposalDropped` when ``target`` cannot take over or did not within an
-        election timeout: this node leads on.
+        Raises :class:`NotLeader`, or :class:`ProposalDropped` if ``target`` is not eligible or does not take over
+        within an election timeout. This node then remains the leader.
         """
         driver = self._running()
         await self._settle(driver, self.config.limit(timeout), driver.transfer_leadership(str(target)))
         term = driver.core.term
         await self._until(lambda: driver.core.transferee is None or driver.core.term > term, timeout)
         if driver.is_leader and driver.core.term == term:
-            raise ProposalDropped(f"{target} did not take over in time")
+            raise ProposalDropped(f"leadership transfer to {target} timed out")
 
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
-        """Make ``node_id`` a member that is reached at ``address``; return the index of the change.
+        """Add a member and return the log index of the membership change.
 
-        It is added as a learner, and given a vote once it has caught up (thesis §4.2.1), so that it never delays a
-        commit; ``learner`` leaves it at that. Raises as :meth:`propose` does; after an :class:`OutcomeUnknown` it may
-        be a learner, and it is one after the :class:`ProposalDropped` that says that the node keeps no log. Raises
-        :class:`ConfigurationError` for an address that the transport does not know what to do with.
+        The node joins as a learner and is promoted once it has caught up (thesis §4.2.1), so it never delays a commit.
+
+        Args:
+            node_id: The new member.
+            address: The target at which the other members reach it.
+            learner: Do not promote it to a voter.
+            timeout: Limit for each step; the default is ``proposal_timeout``.
+
+        Raises:
+            NotLeader: This node is not the leader.
+            ProposalDropped: The node is already a voter, or it persists no log and stays a learner.
+            OutcomeUnknown: A step timed out. The node may be a learner.
+            ConfigurationError: The transport rejects the address.
         """
         instance("node_id", node_id, NodeId, optional=False)
         name = str(node_id)
@@ -316,21 +338,21 @@ class RaftConsensus(Openable):
 
         def learner_step(now: Membership) -> Membership:
             if name in now.voters:
-                raise ProposalDropped(f"{node_id} has a vote already")
+                raise ProposalDropped(f"{node_id} is already a voter")
             return now.with_learner(name, address)
 
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
         if learner:
             return index
-        # A voter with an empty log is one more whom a majority needs and cannot have: with one of three away, a fourth
-        # that is catching up would stop every commit until it has everything.
+        # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
+        # fourth that is still catching up would block all commits.
         promises = driver.core.promises
         await self._until(
             lambda: not driver.is_leader or driver.core.electorate.has_caught_up(name) or name in promises.logless,
             timeout,
         )
         if name in promises.logless:
-            raise ProposalDropped(f"{node_id} keeps no log, so its vote would not count: it stays a learner")
+            raise ProposalDropped(f"{node_id} persists no log, so it cannot be a voter and stays a learner")
         return await self._change(
             driver,
             lambda now: now.with_voter(name, address),
@@ -339,7 +361,7 @@ class RaftConsensus(Openable):
         )
 
     async def move_node(self, node_id: NodeId, address: str, *, timeout: Timeout = None) -> int:
-        """Have the others reach a member at ``address`` from now on; return the index. Raises as :meth:`add_node`."""
+        """Change a member's address and return the log index of the change. Raises like :meth:`add_node`."""
         driver = self._running()
         assert self._router is not None
         self._router.check_address(address)
@@ -347,9 +369,9 @@ class RaftConsensus(Openable):
         return await self._change(driver, lambda now: now.moved(name, address), NodeJoin(node_id, address), timeout)
 
     async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
-        """Take ``node_id`` out; a leader that removes itself steps down afterwards. Return the index of the change.
+        """Remove a member and return the log index of the change. A leader that removes itself then steps down.
 
-        Raises as :meth:`propose` does.
+        Raises like :meth:`propose`.
         """
         instance("node_id", node_id, NodeId, optional=False)
         name = str(node_id)
@@ -368,43 +390,43 @@ class RaftConsensus(Openable):
         command: RaftCommand,
         timeout: Timeout,
     ) -> int:
-        # One change at a time (thesis §4.1): who comes second waits for the first, where the core would refuse. A node
-        # that does not lead has nothing to wait for, and says so.
+        # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
+        # node that is not the leader fails immediately.
         await self._until(lambda: not driver.is_leader or driver.core.electorate.obstacle is None, timeout)
         limit = self.config.limit(timeout)
         index, _ = await self._settle(driver, limit, driver.change_membership(change, encode_command(command)))
         return index
 
-    # --- between the driver and the others -------------------------------------------------------
+    # --- interface to the transport and the service ----------------------------------------------
 
     def receive(self, message: Message) -> None:
-        """Take a message from another node."""
+        """Queue a message from another node. Called by the transport."""
         if self._driver is not None:
             self._driver.receive(message)
 
     def unreachable(self, node: str) -> None:
-        """Take note that messages to ``node`` were lost."""
+        """Report that messages to ``node`` were lost. Called by the transport."""
         if self._driver is not None:
             self._driver.report_unreachable(node)
 
     def snapshot_travels(self, node: str) -> None:
-        """Take note that the snapshot for ``node`` is still on its way."""
+        """Report that a snapshot is still being sent to ``node``. Called by the transport."""
         if self._driver is not None:
             self._driver.core.report_snapshot(node)
 
     async def ask(self, message: Any, *, size: int = 0) -> Message:
-        """Hand in a request that came by a call of its own, with ``size`` bytes to store, and wait for the answer."""
+        """Process a request from a unary call and return the response. ``size`` is the bytes it will persist."""
         if self._driver is None or self._driver.stopped:
-            raise GRPCError(Status.UNAVAILABLE, f"{self.node_id} takes no part now")
+            raise GRPCError(Status.UNAVAILABLE, f"Raft node {self.node_id} is not running")
         return await self.replies.ask(message, self._driver.receive, size=size)
 
     def _on_turn(self) -> None:
-        """Look at the core after a turn: is there news, and does anybody wait for something that has come about."""
+        """After each driver iteration, publish state changes and wake callers whose condition now holds."""
         driver = self._driver
         if driver is None:
             return
         assert self._router is not None
-        self._news.look(driver, self._router)
+        self._notifications.look(driver, self._router)
         if self._conditions.waiting:
             try:
                 driver.check_running()
@@ -423,13 +445,13 @@ class RaftConsensus(Openable):
         return self._driver
 
     def _here(self) -> Driver:
-        """Return the driver for what waits for it: raises in another event loop, where that would never end."""
+        """Return the driver. Raises if called from another event loop, where waiting would hang."""
         driver = self._started()
         self._tasks.check_home()
         return driver
 
     def _running(self) -> Driver:
-        """Return the driver for what cannot come without it. Raises before it began and after it stopped."""
+        """Return the driver. Raises unless the node is running."""
         driver = self._here()
         driver.check_running()
         return driver
@@ -448,7 +470,7 @@ def check_running(consensus: RaftConsensus) -> None:
 
 
 async def wait_until(consensus: RaftConsensus, condition: Callable[[], bool], timeout: Timeout = None) -> None:
-    """Wait for a condition that is checked after each turn. Raises as :meth:`RaftConsensus.wait_leader` does."""
+    """Wait for a condition that is checked after each driver iteration. Raises like ``wait_leader``."""
     await consensus._until(condition, timeout)  # noqa: SLF001
 
 

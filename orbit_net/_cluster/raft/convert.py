@@ -1,4 +1,4 @@
-"""Between the core's messages and ``orbit.consensus``."""
+"""Conversion between the Raft core's messages and the ``orbit.consensus`` protobuf messages."""
 
 from __future__ import annotations
 
@@ -46,17 +46,17 @@ _NO_OP: Final = '"HeartBeat"'
 _ANY_TERM: Final = 2**63
 
 
-@lru_cache(256)  # the same few names come with each message, and none that is long
+@lru_cache(256)  # every message repeats one of a few short names
 def node_name(text: str) -> str:
-    """Return the core's name of a node, whichever of its forms a peer writes; raises :class:`DecodeError`."""
+    """Return the canonical form of a node name. Raises :class:`DecodeError`."""
     try:
         return str(NodeId.parse(check_name(text)))
     except ConfigurationError as error:
-        raise DecodeError(f"{text[:100]!r} is not a node: {error}") from error
+        raise DecodeError(f"invalid node name {text[:100]!r}: {error}") from error
 
 
 def vote_to_proto(request: VoteRequest) -> VoteRequestProto:
-    """Return the message for a vote request."""
+    """Encode a vote request."""
     return VoteRequestProto(
         term=request.term,
         candidate_id=request.sender,
@@ -71,7 +71,7 @@ def vote_to_proto(request: VoteRequest) -> VoteRequestProto:
 
 
 def vote_from_proto(message: VoteRequestProto, target: str) -> VoteRequest:
-    """Return the vote request that came to ``target``."""
+    """Decode a vote request addressed to ``target``."""
     return VoteRequest(
         message.term,
         node_name(message.candidate_id),
@@ -87,7 +87,7 @@ def vote_from_proto(message: VoteRequestProto, target: str) -> VoteRequest:
 
 
 def vote_response_to_proto(response: VoteResponse) -> VoteResponseProto:
-    """Return the message for the answer to a vote request."""
+    """Encode a vote response."""
     return VoteResponseProto(
         term=response.term,
         vote_granted=response.granted,
@@ -102,7 +102,7 @@ def vote_response_to_proto(response: VoteResponse) -> VoteResponseProto:
 
 
 def vote_response_from_proto(message: VoteResponseProto, target: str) -> VoteResponse:
-    """Return the answer that came to ``target``."""
+    """Decode a vote response addressed to ``target``."""
     return VoteResponse(
         message.term,
         node_name(message.voter_id),
@@ -118,8 +118,8 @@ def vote_response_from_proto(message: VoteResponseProto, target: str) -> VoteRes
 
 
 def append_to_proto(request: AppendEntriesRequest, *, packed: bool = False) -> AppendEntriesRequestProto:
-    """Return the message for an append; ``packed`` only for peers of this kind."""
-    # The compact form is that of the disk, and has no place for what observers say to each other.
+    """Encode an AppendEntries request. Only orbit_net peers understand ``packed`` entries."""
+    # The packed form is the storage format, which has no field for the trace context.
     for entry in request.entries:
         packed = packed and not entry.context
     return AppendEntriesRequestProto(
@@ -136,17 +136,17 @@ def append_to_proto(request: AppendEntriesRequest, *, packed: bool = False) -> A
 
 
 def append_from_proto(message: AppendEntriesRequestProto, target: str) -> AppendEntriesRequest:
-    """Return the append that came to ``target``; raises :class:`DecodeError` for entries that do not follow."""
+    """Decode an AppendEntries request. Raises :class:`DecodeError` if its indexes or terms are out of order."""
     entries: Sequence[Entry] = decode_entries(message.packed_entries)
-    # Nodes of Orbit-RS do not know the packed form.
+    # Orbit-RS does not send the packed form.
     if message.entries:
         entries = [_entry_from_proto(entry) for entry in message.entries]
-    # The core goes by places: an entry in the wrong one would be committed under another's index. And by terms, which
-    # only rise: the newest log wins elections.
+    # The core relies on consecutive indexes and non-decreasing terms: a misplaced entry would be committed at the wrong
+    # index, and an inflated term would win elections.
     term = 0
     for place, entry in enumerate(entries, message.prev_log_index + 1):
         if entry.index != place or not term <= entry.term <= message.term:
-            raise DecodeError(f"entry {entry.index} of term {entry.term} stands where {place} of {term} should be")
+            raise DecodeError(f"got entry {entry.index} of term {entry.term}, expected {place} of term {term} or later")
         term = entry.term
     return AppendEntriesRequest(
         message.term,
@@ -162,7 +162,7 @@ def append_from_proto(message: AppendEntriesRequestProto, target: str) -> Append
 
 
 def append_response_to_proto(response: AppendEntriesResponse) -> AppendEntriesResponseProto:
-    """Return the message for the answer to an append."""
+    """Encode an AppendEntries response."""
     return AppendEntriesResponseProto(
         term=response.term,
         success=response.success,
@@ -181,17 +181,17 @@ def append_response_to_proto(response: AppendEntriesResponse) -> AppendEntriesRe
 def append_response_from_proto(
     message: AppendEntriesResponseProto, target: str, request: AppendEntriesRequest | None = None
 ) -> AppendEntriesResponse:
-    """Return the answer that came to ``target``.
+    """Decode an AppendEntries response addressed to ``target``.
 
-    A peer without our fields only says yes or no; what that means is known from the ``request`` that it answers.
+    An Orbit-RS response has no match index, so that is derived from ``request``.
     """
     match, term = message.match_index, message.match_term
     rejected, context = message.rejected_index, message.context
-    # A node of Orbit-RS says yes or no, and how long its log is. A yes is about all that the request had; a no about
-    # the entry before it, and the log may be too short for that.
+    # Orbit-RS sends only success and its log length. Success covers all entries of the request. A rejection concerns
+    # the previous entry, and the follower's log may end before that.
     if not message.hinted:
         if request is None:
-            raise DecodeError("an answer without hints can only be read beside its request")
+            raise DecodeError("cannot decode an AppendEntries response that has no match index without its request")
         context, rejected, term = request.context, request.prev_log_index, _ANY_TERM
         match = rejected + len(request.entries) if message.success else min(rejected, message.last_log_index + 1) - 1
     return AppendEntriesResponse(
@@ -211,18 +211,18 @@ def append_response_from_proto(
 
 
 def snapshot_from_proto(head: SnapshotChunkProto, target: str) -> InstallSnapshot:
-    """Return what the first piece of a snapshot says, without data; raises :class:`DecodeError` for what cannot be."""
+    """Decode the header chunk of a snapshot, without data. Raises :class:`DecodeError` if it is invalid."""
     membership = decode_membership(head.membership)
     if membership is None:
-        raise DecodeError("the snapshot names no members")
+        raise DecodeError("the snapshot has no membership")
     if not (0 < head.last_index < HIGHEST and head.last_term <= head.term):
-        raise DecodeError(f"no snapshot of term {head.term} ends with entry {head.last_index} of {head.last_term}")
+        raise DecodeError(f"invalid snapshot in term {head.term}: last index {head.last_index}, term {head.last_term}")
     snapshot = Snapshot(head.last_index, head.last_term, membership)
     return InstallSnapshot(head.term, node_name(head.leader_id), target, snapshot, head.context)
 
 
 def message_to_proto(message: Message) -> PeerMessageProto:
-    """Return what goes over ``Exchange``."""
+    """Encode a message for the ``Exchange`` stream."""
     match message:
         case VoteRequest():
             return PeerMessageProto(vote_request=vote_to_proto(message))
@@ -236,11 +236,11 @@ def message_to_proto(message: Message) -> PeerMessageProto:
             order = TimeoutNowProto(term=message.term, leader_id=message.sender, successor=message.successor)
             return PeerMessageProto(timeout_now=order)
         case InstallSnapshot():
-            raise DecodeError("a snapshot has an rpc of its own")
+            raise DecodeError("snapshots are sent by InstallSnapshot, not over Exchange")
 
 
 def message_from_proto(message: PeerMessageProto, target: str) -> Message:
-    """Return the message that came to ``target``; raises :class:`DecodeError` for one that says nothing."""
+    """Decode a message of the ``Exchange`` stream. Raises :class:`DecodeError` if it is empty."""
     if message.append_request is not None:
         return append_from_proto(message.append_request, target)
     if message.append_response is not None:
@@ -253,11 +253,11 @@ def message_from_proto(message: PeerMessageProto, target: str) -> Message:
         order = message.timeout_now
         successor = node_name(order.successor) if order.successor else target
         return TimeoutNow(order.term, node_name(order.leader_id), target, successor=successor)
-    raise DecodeError("the message is of no known kind")
+    raise DecodeError("unknown Raft message type")
 
 
 def _entry_to_proto(entry: Entry) -> LogEntryProto:
-    # The no-op with which a term begins (§8). Orbit-RS reads every command as JSON, and has one that does nothing.
+    # The no-op that starts a term (§8). Orbit-RS parses every command as JSON, so send its no-op command.
     no_op = not entry.command
     return LogEntryProto(
         term=entry.term,

@@ -1,4 +1,4 @@
-"""A dictionary whose state of one moment can be read while it changes."""
+"""A sharded copy-on-write dict, for snapshots that do not block writes."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _PARTS: Final = 4_096
-"""So that a part of a million keys is copied in some microseconds, and written in a millisecond."""
+"""With a million keys, a shard is copied in microseconds and serialised in about a millisecond."""
 
 
 @set_module("orbit_net.raft")
 class CopyOnWriteDict(MutableMapping[K, V], Generic[K, V]):
-    """A dictionary in parts, in no order. :meth:`freeze` costs the same for ten keys and for ten million.
+    """An unordered, sharded dict that takes a consistent snapshot in constant time (:meth:`freeze`).
 
-    A write copies the part it goes to if that is frozen: once for each part and :meth:`freeze`.
+    The first write to a shard after :meth:`freeze` copies that shard.
     """
 
     __slots__ = ("_frozen", "_parts")
@@ -28,7 +28,7 @@ class CopyOnWriteDict(MutableMapping[K, V], Generic[K, V]):
         self._frozen = bytearray(_PARTS)
 
     def freeze(self) -> list[dict[K, V]]:
-        """Return everything that is here now, in parts that do not change any more: do not change them either."""
+        """Return the current contents as shards that later writes do not affect. Do not modify them."""
         self._frozen = bytearray(b"\1" * _PARTS)
         return self._parts.copy()
 

@@ -1,4 +1,4 @@
-"""The one task that owns a core: it feeds it, and does what it says."""
+"""The task that drives the Raft core: feeds it messages and ticks, and executes each ``Ready``."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.raft")
 
 _INBOX: Final = 4_096
-"""Messages and intentions that wait for the next turn; beyond it messages are dropped and intentions refused."""
+"""Maximum queued messages, and local requests. Further messages are dropped and further requests rejected."""
 
 
 class Driver:
-    """Turns: take in what came, let time pass, do what the core says. Everything but :meth:`run` returns at once.
+    """Runs a Raft core. Each iteration (a *turn*) steps queued messages, ticks, and executes the core's ``Ready``.
 
-    ``send`` takes messages to other nodes; ``changed`` is called after each turn. The first error of the storage, of an
-    invariant, of a state machine that cannot take a snapshot, or of a kind that nobody expects ends the driver:
-    ``failure`` has it, and all who wait get it. ``stopped`` is set by whatever end.
+    Only :meth:`run` waits. ``send`` sends a message to another node, and ``changed`` is called after each turn. A
+    storage error, broken invariant, failed restore or unexpected exception stops the driver; it is stored in
+    ``failure`` and raised to all waiters. ``stopped`` is set however the driver ends.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Driver:
         self.turns = 0
         self.waiters = Waiters()
         self.timers = Timers()
-        """When the time of each waiter is up."""
+        """The deadlines of the waiters."""
         self._storage = storage
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
         self._applier = Applier(state_machine, self.waiters, core.log.applied)
@@ -83,28 +83,28 @@ class Driver:
         self._send = send
         self._changed = changed
         self._messages: deque[Message] = deque()
-        self._intentions: deque[tuple[Callable[[], None], Waiter | None]] = deque()
+        self._requests: deque[tuple[Callable[[], None], Waiter | None]] = deque()
         self._tick_due = False
         self._turn_due = False
         self._refused = 0
-        self._dishonest = LogRateLimiter(OUTAGE)
+        self._rejection_log = LogRateLimiter(OUTAGE)
         self._wake = Signal()
         self._scope: anyio.CancelScope | None = None
         self._report: NodeReport | None = None
 
-    # --- what others ask -------------------------------------------------------------------------
+    # --- requests --------------------------------------------------------------------------------
 
     def receive(self, message: Message) -> None:
-        """Take a message from another node, or drop it when too many wait."""
+        """Queue a message from another node, or drop it if the queue is full."""
         if len(self._messages) < _INBOX:
             self._messages.append(message)
             self._ask_turn()
 
     def propose(self, command: bytes) -> Waiter:
-        """Append a command in the next turn; what is returned has the result once it is applied here.
+        """Queue a command, and return a waiter that completes when it is applied on this node.
 
-        This and the other verbs raise :class:`ProposalDropped` when too many wait, and what ended the driver; what the
-        core refuses is the error of what they return.
+        This and the other requests raise :class:`ProposalDropped` if the queue is full, and :class:`RaftError` if the
+        driver has stopped. A rejection by the core is delivered through the waiter.
         """
         if observed.raft is not None:
             return self._propose_reported(command)
@@ -114,11 +114,11 @@ class Driver:
             index = self.core.propose(command, timestamp=_now())
             self.waiters.expect(waiter, index, self.core.term)
 
-        self._intend(append, waiter)
+        self._enqueue(append, waiter)
         return waiter
 
     def _propose_reported(self, command: bytes) -> Waiter:
-        self._check_room()  # what begins for an observer has to end, and ends with the waiting
+        self._check_capacity()  # before ProposalStarted is emitted, which must be followed by ProposalEnded
         report = self._reporting()
         waiter = report.proposal()
 
@@ -127,19 +127,19 @@ class Driver:
             self.waiters.expect(waiter, index, self.core.term)
             report.appended(waiter)
 
-        self._intend(append, waiter)
+        self._enqueue(append, waiter)
         return waiter
 
     def _reporting(self) -> NodeReport:
-        """Return what tells observers of this node. It is made for the first of them: few have any."""
+        """Return the emitter of observer events, created on first use."""
         if self._report is None:
-            from orbit_net._cluster.raft.node_stats import NodeReport  # noqa: PLC0415 - likewise
+            from orbit_net._cluster.raft.node_stats import NodeReport  # noqa: PLC0415 - loaded only when observed
 
             self._report = NodeReport(self.core.id)
         return self._report
 
     def change_membership(self, change: Callable[[Membership], Membership], command: bytes) -> Waiter:
-        """Append what ``change`` makes of the membership then; ``command`` tells state machines of it."""
+        """Queue a change to the membership ``change(current)``. ``command`` announces it to the state machines."""
         waiter = Waiter()
 
         def append() -> None:
@@ -147,11 +147,11 @@ class Driver:
             index = self.core.propose_membership(target, command=command, timestamp=_now())
             self.waiters.expect(waiter, index, self.core.term)
 
-        self._intend(append, waiter)
+        self._enqueue(append, waiter)
         return waiter
 
     def read_index(self) -> Waiter:
-        """Have the core confirm a read; the result is its index, once that is applied here."""
+        """Queue a ReadIndex request. The waiter yields the read index once that is applied on this node."""
         waiter = Waiter()
 
         def read() -> None:
@@ -162,77 +162,77 @@ class Driver:
                 self.waiters.forget_read(token)
                 raise
 
-        self._intend(read, waiter)
+        self._enqueue(read, waiter)
         return waiter
 
     def transfer_leadership(self, target: str) -> Waiter:
-        """Begin to hand leadership over; there is a result when that has begun."""
+        """Queue a leadership transfer. The waiter completes when the transfer has started."""
         waiter = Waiter()
 
         def transfer() -> None:
             self.core.transfer_leadership(target)
             waiter.succeed(None)
 
-        self._intend(transfer, waiter)
+        self._enqueue(transfer, waiter)
         return waiter
 
     def report_unreachable(self, node: str) -> None:
-        """Have the core know that messages to ``node`` were lost, unless it has stopped or has too much to do.
+        """Notify the core that messages to ``node`` were lost, unless the driver is stopped or overloaded.
 
-        It finds out by itself then: the next heartbeat is not answered, or answered with a refusal.
+        Without the report, the core finds out from the next heartbeat.
         """
-        if not self.stopped and len(self._intentions) < _INBOX:
-            self._intend(lambda: self.core.report_unreachable(node))
+        if not self.stopped and len(self._requests) < _INBOX:
+            self._enqueue(lambda: self.core.report_unreachable(node))
 
     def announce_commit(self) -> None:
         """Send the commit index to the followers in the next turn, unless the driver has stopped or is overloaded."""
-        if not self.stopped and len(self._intentions) < _INBOX:
-            self._intend(self._tell_commit)
+        if not self.stopped and len(self._requests) < _INBOX:
+            self._enqueue(self._tell_commit)
 
     def _tell_commit(self) -> None:
         if self.is_leader:
             self.core.tell_commit()
 
-    def _intend(self, action: Callable[[], None], waiter: Waiter | None = None) -> None:
-        """Run ``action`` in the next turn; ``waiter`` gets its :class:`RaftError` or :class:`ConfigurationError`.
+    def _enqueue(self, action: Callable[[], None], waiter: Waiter | None = None) -> None:
+        """Run ``action`` in the next turn, and pass its :class:`RaftError` or :class:`ConfigurationError` to
+        ``waiter``.
 
-        The core is stepped in turns and nowhere else: between two of them what it said was done, so whatever an action
-        makes it say is sent and stored in order with the rest.
+        The core is changed only inside turns, so its output is sent and persisted in order.
         """
-        self._check_room()
-        self._intentions.append((action, waiter))
+        self._check_capacity()
+        self._requests.append((action, waiter))
         self._ask_turn()
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         self.check_running()
-        if len(self._intentions) >= _INBOX:
-            raise ProposalDropped(f"{_INBOX} intentions wait already; try again later")
+        if len(self._requests) >= _INBOX:
+            raise ProposalDropped(f"too many pending Raft requests ({_INBOX}); try again later")
 
     def forget(self, waiter: Waiter) -> None:
-        """Take out a proposal that nobody waits for any more; it may be applied all the same."""
+        """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
         self.waiters.forget(waiter)
 
     def check_running(self) -> None:
         """Raise a :class:`RaftError` once the driver has failed or stopped."""
         if self.failure is not None:
-            raise RaftError(f"this node has stopped: {self.failure}") from self.failure
+            raise RaftError(f"the Raft node has stopped: {self.failure}") from self.failure
         if self.stopped:
-            raise RaftError("this node has stopped")
+            raise RaftError("the Raft node has stopped")
 
     def stop(self) -> None:
-        """Tell all who wait that nothing will come of it any more; what was not begun certainly will not."""
+        """Fail all waiters: queued requests as dropped, appended ones with an unknown outcome."""
         self.stopped = True
-        self._messages = deque(maxlen=0)  # others may go on for a while
-        intentions, self._intentions = self._intentions, deque()
-        for _, waiter in intentions:
+        self._messages = deque(maxlen=0)  # peers may keep sending
+        requests, self._requests = self._requests, deque()
+        for _, waiter in requests:
             if waiter is not None and not waiter.done:
-                waiter.fail(self.failure or ProposalDropped("this node has stopped"))
-        self.waiters.fail_all(self.failure or OutcomeUnknown("this node has stopped"))
+                waiter.fail(self.failure or ProposalDropped("the Raft node has stopped"))
+        self.waiters.fail_all(self.failure or OutcomeUnknown("the Raft node has stopped"))
 
     # --- turns -----------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Take turns until cancelled or failed. Never raises for what happens to the storage or comes from others."""
+        """Run turns until cancelled or failed. Storage and peer errors are stored in ``failure``, not raised."""
         try:
             async with TaskOwner("a driver") as tasks:
                 with anyio.CancelScope() as self._scope:
@@ -260,14 +260,13 @@ class Driver:
             self._fail(error)
 
     async def _tick(self) -> None:
-        """Let time pass. However late it is, no more than one tick is due: a stall of our own is not silence."""
+        """Tick at a steady rate. Missed ticks are skipped, so that a local pause does not trigger an election."""
         due = anyio.current_time()
         while True:
             due = max(due + self._config.tick, anyio.current_time())
             await anyio.sleep_until(due)
             self._tick_due = True
-            # Here, unless the task of the turns has one to take in any case: a node that has nothing to do otherwise
-            # wakes one task for a tick, and not two. What has ended the driver will cancel this one as well.
+            # Run the turn here unless one is already scheduled, so that an idle node wakes only one task per tick.
             if not (self._turn_due or self.stopped):
                 self._turn()
 
@@ -276,9 +275,9 @@ class Driver:
         self._wake.set()
 
     async def _next_turn(self) -> None:
-        """Wait until something asks for a turn; what asks during one asks for the next."""
+        """Wait until a turn is requested."""
         if self._turn_due:
-            await checkpoint()  # a turn may ask for the next one: the others have theirs between
+            await checkpoint()  # yield between back-to-back turns
         while not self._turn_due:
             await self._wake.wait()
         self._turn_due = False
@@ -287,20 +286,19 @@ class Driver:
         try:
             self.turns += 1
             if self._tick_due or self.core.config.lease_reads:
-                # Others may have been elected while this process stood still: a lease ages by the clock, not by ticks.
+                # Another leader may have been elected during a pause, so the lease ages by the clock, not by ticks.
                 self.core.now = anyio.current_time() / self._config.tick
             self._writer.finish()
-            # First what has arrived, and time last: a heartbeat that is here already must count before the tick that
-            # would begin an election.
+            # Messages before the tick: a heartbeat that has already arrived must prevent the election.
             messages, self._messages = self._messages, deque()
             for message in messages:
                 self.core.step(message)
-            self._run_intentions()
+            self._run_requests()
             ticks, self._tick_due = self._tick_due, False
             if ticks:
                 self.core.tick(self.core.now)
             while self.core.has_ready:
-                self._obey(self.core.ready())
+                self._execute(self.core.ready())
             if self._applier.busy:
                 self._applier.work()
                 if self._applier.busy:
@@ -311,20 +309,20 @@ class Driver:
                 self._compactor.look()
             self._changed()
             if self.core.refusals.count != self._refused:
-                self._tell_of_refusals()
-        except Exception as error:  # noqa: BLE001 - whoever's mistake it is, it ends this node and not its program
+                self._log_rejections()
+        except Exception as error:  # noqa: BLE001 - stops this node, not the application
             self._fail(error)
 
-    def _tell_of_refusals(self) -> None:
+    def _log_rejections(self) -> None:
         refusals = self.core.refusals
         self._refused = refusals.count
-        if self._dishonest.count(anyio.current_time()):
-            text = "%s has refused %d messages that no node of its cluster can have sent; the last: %s"
+        if self._rejection_log.count(anyio.current_time()):
+            text = "%s rejected %d invalid Raft messages; the latest: %s"
             _log.error(text, self.core.id, refusals.count, refusals.last, extra={"refused": refusals.count})
 
-    def _run_intentions(self) -> None:
-        intentions, self._intentions = self._intentions, deque()
-        for action, waiter in intentions:
+    def _run_requests(self) -> None:
+        requests, self._requests = self._requests, deque()
+        for action, waiter in requests:
             try:
                 action()
             except (RaftError, ConfigurationError) as error:
@@ -332,16 +330,16 @@ class Driver:
                     waiter.fail(error)
 
     def _fail(self, error: Exception) -> None:
-        _log.error("%r stops: %s", self.core, error, exc_info=error)
+        _log.error("%r is stopping after an error: %s", self.core, error, exc_info=error)
         if not isinstance(error, (StorageError, InternalError, MachineFailed)):
-            unexpected = InternalError(f"Raft has failed with {type(error).__name__}")
+            unexpected = InternalError(f"Raft failed with {type(error).__name__}")
             unexpected.__cause__ = error
             error = unexpected
         self._end(error)
 
     def halt(self, error: RaftError) -> None:
         """Stop for a reason that was found outside a turn."""
-        _log.error("%s stops: %s", self.core.id, error)
+        _log.error("Raft node %s is stopping: %s", self.core.id, error)
         self._end(error)
 
     def _end(self, error: Exception) -> None:
@@ -351,11 +349,11 @@ class Driver:
             self._scope.cancel()
         self._changed()
 
-    # --- what the core says ----------------------------------------------------------------------
+    # --- executing a Ready -----------------------------------------------------------------------
 
-    def _obey(self, ready: Ready) -> None:
-        # What a leader sends does not wait for its disk: its own copy is one of a majority (thesis §10.2.1). Answers
-        # do, for they promise what must survive a crash: a vote, or entries (figure 2: "before responding to RPCs").
+    def _execute(self, ready: Ready) -> None:
+        # A leader sends without waiting for its own disk (thesis §10.2.1). Votes and acknowledgements are sent only
+        # after they are durable (figure 2: "before responding to RPCs").
         for message in ready.messages:
             self._send(message)
         if ready.persists:
@@ -385,15 +383,15 @@ class Driver:
             self.core.advance()
             log = self.core.log
             if ready.snapshot is not None and self._storage.snapshot.index == log.snapshot.index:
-                log.snapshot = self._storage.snapshot  # which is on the disk, and not in memory
+                log.snapshot = self._storage.snapshot  # read it from disk from now on, to free the memory
 
         self._writer.submit(write, written)
 
-    # --- what it knows ---------------------------------------------------------------------------
+    # --- state -----------------------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node believes it is the leader."""
         return not self.stopped and self.core.role is Role.LEADER
 
 

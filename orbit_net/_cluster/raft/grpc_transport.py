@@ -1,4 +1,4 @@
-"""Raft over gRPC: one channel a node."""
+"""The gRPC transport of Raft, with one channel per peer."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 
 class Done:
-    """Awaiting it returns None at once: it never yields to other tasks and cannot be cancelled. Nobody has to."""
+    """An optional awaitable that returns None immediately, without yielding to the event loop."""
 
     __slots__ = ()
 
@@ -60,13 +60,13 @@ class Done:
 
 
 _CLOSE_GRACE = 0.2
-"""Seconds that leaving waits for the other ends to read the last frames."""
+"""Seconds that closing waits for peers to read the last frames."""
 
 
 class CallChannels(Openable):
-    """One channel for each address that was asked, made by ``factory`` at the first call.
+    """Channels for unary Raft calls, one per address, created by ``factory`` on first use.
 
-    Needs ``async with``, which closes them, and watches the certificates of the factory.
+    ``async with`` closes them on exit, and meanwhile reloads the factory's certificates.
     """
 
     def __init__(self, factory: ChannelFactory) -> None:
@@ -75,17 +75,17 @@ class CallChannels(Openable):
         self._channels: dict[str, tuple[Channel, anyio.CancelScope]] = {}
 
     async def open(self) -> Self:
-        """Begin; connections are made when they are asked for."""
+        """Start the background tasks. Connections are made on demand."""
         await self._tasks.open()
         self._tasks.start_soon(self._factory.watch)
         return self
 
     async def aclose(self) -> None:
-        """Close all connections, within one grace."""
+        """Close all connections, within one grace period."""
         await self._tasks.close(self._finish)
 
     async def _finish(self) -> None:
-        # All are closed first and waited for then, so that the grace is one for all.
+        # Close all before waiting for any, so that they share the grace period.
         transports = [channel.transport for channel, _ in self._channels.values()]
         for address in list(self._channels):
             self.drop(address)
@@ -108,7 +108,7 @@ class CallChannels(Openable):
             await channel.run()
 
     def drop(self, address: str) -> None:
-        """Close the channel to an address that nobody has any more: what is open there fails. Does not wait."""
+        """Close the channel to an address that is no longer used, failing its calls. Does not wait."""
         found = self._channels.pop(address, None)
         if found is not None:
             channel, scope = found
@@ -124,22 +124,23 @@ class CallChannels(Openable):
 
 @set_module("orbit_net.raft")
 class GrpcRaftTransport(Openable):
-    """Sends Raft's messages to other nodes, each over a channel of its own.
+    """Sends Raft messages to other nodes over gRPC, with one channel per peer.
 
-    ``node_addresses`` says where each is reached (targets as of :class:`Channel`); this node may be among them. A
-    connection may take ``connect_timeout`` (seconds or a timedelta, as all times); after ``request_timeout`` without an
-    answer it is given up and made anew. Messages to one node keep their order; to different nodes they do not wait for
-    each other. What cannot be sent is dropped. A node that only has the two calls of Orbit-RS is served by them.
+    Messages to one peer stay in order, peers do not block each other, and a message that cannot be sent is dropped.
+    orbit_net peers share one long-lived stream. Orbit-RS peers get unary calls, whose connections are kept while the
+    transport runs or inside ``async with transport``; elsewhere each call opens its own.
 
-    ``config`` says the rest of what connections are made with (message size, keepalive), and these two times where
-    they are not given: 5 and 10 s without either; give the same one to :func:`start_raft_server` on all nodes, and with
-    ``tls`` the same :class:`~orbit_net.net.TlsConfig`. ``interceptors`` stand around the opening of each call to
-    another node (see :mod:`orbit_net.interceptor`), which is one long call for nodes of this library. The calls of
-    Orbit-RS keep their connections, one for each node, while the transport runs or inside ``async with transport``;
-    elsewhere each makes its own.
-
-    ``security`` is that of the :class:`RaftConsensus` which runs the transport, and need only be given there; give it
-    here as well for a transport that makes calls by itself. It has its own ``tls``.
+    Args:
+        node_id: This node's ID.
+        node_addresses: The channel target of each node. It may include this node.
+        connect_timeout: Limit for connecting, in seconds or as a timedelta. Default: that of ``config``, or 5 s.
+        request_timeout: Time without a response after which the transport reconnects. Default: that of ``config``, or
+            10 s.
+        config: Message size, keepalive and other connection settings. Pass the same to :func:`start_raft_server`.
+        tls: TLS settings. Pass the same to :func:`start_raft_server`.
+        security: Node authentication, with its own TLS settings. It is taken from the :class:`RaftConsensus`, so pass
+            it only to a transport that is used on its own.
+        interceptors: Client interceptors, run when a call or stream to a peer is opened.
     """
 
     def __init__(
@@ -165,21 +166,21 @@ class GrpcRaftTransport(Openable):
         )
         self._interceptors = interceptors
         self._tls = tls
-        self._go_by(security)
+        self._apply_security(security)
         self._request_timeout = duration("GrpcRaftTransport.request_timeout", request_timeout)
         self._calls: CallChannels | None = None
         self._closed: CallChannels | None = None
         self._addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
-        self._unheard = LogRateLimiter(OUTAGE)
+        self._heartbeat_log = LogRateLimiter(OUTAGE)
         self._tasks: TaskGroup | None = None
         self._receiver: Receiver | None = None
         self._recognition: PeerAuthenticator | None = None
         for peer, address in node_addresses.items():
             self.update_node_address(peer, address)
 
-    def _go_by(self, security: ClusterSecurity | None) -> None:
-        """Connect to others as the security says. Raises :class:`ConfigurationError` for what does not go with it."""
+    def _apply_security(self, security: ClusterSecurity | None) -> None:
+        """Configure the channels for ``security``. Raises :class:`ConfigurationError` if it conflicts with ``tls``."""
         tls, settings = tls_of(security, self._tls), self._settings
         if security is not None:
             settings = security.introduced(self.node_id, settings)
@@ -188,41 +189,45 @@ class GrpcRaftTransport(Openable):
         self._channels = self._new_factory()
 
     async def open(self) -> Self:
-        """Keep connections before a node runs on this transport, and after it."""
+        """Keep the connections of unary calls open until :meth:`aclose`, even while no node runs on this transport."""
         if self._calls is not None:
-            raise ConfigurationError("the transport keeps its connections already: it runs, or was entered")
+            raise ConfigurationError("the transport is already open: it is running, or inside 'async with'")
         self._calls = await CallChannels(self._channels).open()
         return self
 
     async def aclose(self) -> None:
-        """Close them."""
-        # Those that another task has closed may have a block to leave.
+        """Close the channels that :meth:`open` keeps for unary calls to other nodes."""
+        # If another task has closed them, this task may still have to exit their block.
         if self._calls is not None:
             self._closed, self._calls = self._calls, None
         if self._closed is not None:
             await self._closed.aclose()
 
     async def run(self, receiver: Receiver, *, task_status: TaskStatus[None] = TASK_STATUS_IGNORED) -> None:
-        """Own the peers until cancelled. Raises :class:`ConfigurationError` when it runs already."""
+        """Run the peer connections until cancelled. Raises :class:`ConfigurationError` if already running."""
         if self._tasks is not None:
-            raise ConfigurationError("a transport serves one RaftConsensus; make another")
+            raise ConfigurationError("a transport can serve only one RaftConsensus; create another")
         self._join(getattr(receiver, "recognition", None))
         async with AsyncExitStack() as stack:
-            # Entered by its user already, who leaves it too.
+            # If the user has opened the transport, the user also closes it.
             if self._calls is None:
                 await stack.enter_async_context(self)
             await self._run_peers(receiver, task_status)
 
     def _join(self, recognition: PeerAuthenticator | None) -> None:
-        """Go by the security of the node that runs this transport."""
+        """Adopt the security settings of the node that runs this transport."""
         self._recognition = recognition
         if recognition is None or recognition.security is self._security:
             return
         if self._security is not None:
-            raise ConfigurationError("the transport has another security than its RaftConsensus: give it to that alone")
+            raise ConfigurationError(
+                "the transport and its RaftConsensus differ in security; pass it to the latter only"
+            )
         if self._calls is not None:
-            raise ConfigurationError("the transport has connections already: give it the security of the RaftConsensus")
-        self._go_by(recognition.security)
+            raise ConfigurationError(
+                "the transport is already open without security; pass it that of the RaftConsensus"
+            )
+        self._apply_security(recognition.security)
         for address in self._addresses.values():
             self.check_address(address)
 
@@ -244,7 +249,7 @@ class GrpcRaftTransport(Openable):
                 self._receiver = None
 
     def send(self, message: Message) -> None:
-        """Send without waiting; drop what has no address."""
+        """Queue a message without waiting. It is dropped if the target's address is unknown."""
         peer = self._peers.get(message.target) or self._connect(message.target)
         if peer is not None:
             peer.send(message)
@@ -273,14 +278,14 @@ class GrpcRaftTransport(Openable):
         self._channels.credentials(address)
 
     def reaches(self, node_id: NodeId) -> bool:
-        """Whether the transport was told where a node is."""
+        """Return whether the transport has an address for the node."""
         return str(node_id) in self._addresses
 
     def update_node_address(self, node_id: NodeId, address: str) -> Done:
-        """Reach a node at ``address`` from now on; an open connection to another one is replaced.
+        """Set a node's address, replacing any connection to the old one.
 
-        It is done when this returns; the result may be awaited or not. Raises :class:`ConfigurationError` for a
-        malformed address, and for one that asks for plain text (``http://``) where there is ``tls``.
+        It takes effect immediately; awaiting the result is optional. Raises :class:`ConfigurationError` for a malformed
+        address, or a plaintext one (``http://``) when TLS is configured.
         """
         self.check_address(address)
         peer = str(node_id)
@@ -293,22 +298,22 @@ class GrpcRaftTransport(Openable):
             self._peers[peer].move(address)
         return Done()
 
-    # --- the calls of Orbit-RS -------------------------------------------------------------------
+    # --- unary calls, as in Orbit-RS -------------------------------------------------------------
 
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        """Ask for a vote. Raises :class:`NodeNotFound`, :class:`RpcError`."""
+        """Call RequestVote on ``target``. Raises :class:`NodeNotFound` or :class:`RpcError`."""
         return await self._ask(target, lambda stub: ask_vote(stub, request, self._request_timeout, self._metadata()))
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        """Hand over entries. Raises :class:`NodeNotFound`, :class:`RpcError`."""
+        """Call AppendEntries on ``target``. Raises :class:`NodeNotFound` or :class:`RpcError`."""
         return await self._ask(target, lambda stub: ask_append(stub, request, self._request_timeout, self._metadata()))
 
     async def broadcast_heartbeat(
         self, nodes: Iterable[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
-        """Ask all ``nodes`` at the same time; those that do not answer are left out.
+        """Call AppendEntries on all ``nodes`` concurrently, and return the responses of those that succeed.
 
-        Where not one does, the log has a WARNING, and one a minute while that goes on.
+        If all fail, a warning is logged, at most once a minute.
         """
         answers: list[AppendEntriesResponse] = []
 
@@ -322,19 +327,19 @@ class GrpcRaftTransport(Openable):
         if asked:
             await gather(ask, asked)
             if answers:
-                self._unheard.reset()
+                self._heartbeat_log.reset()
             else:
-                level, extra = self._unheard.level(anyio.current_time()), {"node": str(self.node_id)}
-                _log.log(level, "%s: a heartbeat to %d nodes reached nobody", self.node_id, len(asked), extra=extra)
+                level, extra = self._heartbeat_log.level(anyio.current_time()), {"node": str(self.node_id)}
+                _log.log(level, "%s: heartbeat failed for all %d nodes", self.node_id, len(asked), extra=extra)
         return answers
 
     async def _ask(self, target: NodeId, call: Callable[[RaftConsensusStub], Awaitable[T]]) -> T:
         address = self._addresses.get(str(target))
         if address is None:
-            raise NodeNotFound(f"the address of {target} is not known")
+            raise NodeNotFound(f"no address is known for node {target}")
         if self._calls is not None:
             return await call(RaftConsensusStub(self._calls.get(address)))
-        # Nobody watches the files of the certificates here, so they are read for this one.
+        # No task reloads the certificates here, so a new factory reads them for this call.
         async with self._new_factory().make(address) as channel:
             return await call(RaftConsensusStub(channel))
 

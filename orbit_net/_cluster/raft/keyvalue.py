@@ -1,4 +1,4 @@
-"""A replicated dictionary: an example of a state machine, and what benchmarks and tests replicate."""
+"""A replicated dict: an example state machine, also used by benchmarks and tests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _PIECE: Final = 262_144
 _AT_ONCE: Final = 64
-"""Parts of a dictionary that are let go of in one step."""
+"""Shards of the old dict that are freed per restore step."""
 
 
 def _read(data: bytes) -> Any:
@@ -29,14 +29,14 @@ def _read(data: bytes) -> Any:
 
 @set_module("orbit_net.raft")
 class KeyValueStore:
-    """The state machine: strings to JSON values, by the commands ``Put``, ``Delete`` and ``CompareAndSet``."""
+    """A state machine that maps strings to JSON values, with the commands ``Put``, ``Delete`` and ``CompareAndSet``."""
 
     def __init__(self) -> None:
         # A subclass with its own snapshot() or restore() expects a dict, which it can give to json.dumps().
         self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict() if is_incremental(self) else cast("Any", {})
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply one command; others than ours change nothing."""
+        """Apply one command. Unknown commands are ignored."""
         match command:
             case UserCommand({"Put": {"key": str(key), "value": value}}):
                 self.values[key] = value
@@ -64,25 +64,25 @@ class KeyValueStore:
             self.values.update(part)
 
     def snapshot_pieces(self) -> Iterator[bytes]:
-        """Return all values of this moment, as lines that are JSON objects."""
+        """Return a snapshot of the current values, as lines of JSON objects."""
         return _encoded(_frozen(self.values))
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
-        """Replace all values, at once when all are there."""
+        """Restore a snapshot in steps. The values are replaced atomically at the end."""
         values: CopyOnWriteDict[str, Any] = CopyOnWriteDict()
-        begun: list[bytes] = []  # a line, whose end is in a later piece
+        partial_line: list[bytes] = []  # a line that continues in a later piece
         for piece in pieces:
             *ends, rest = piece.split(b"\n")
             for end in ends:
-                values.update(_read(b"".join((*begun, end))))
-                begun = []
-            begun.append(rest)
+                values.update(_read(b"".join((*partial_line, end))))
+                partial_line = []
+            partial_line.append(rest)
             yield
-        if any(begun):
-            values.update(_read(b"".join(begun)))
+        if any(partial_line):
+            values.update(_read(b"".join(partial_line)))
         old, self.values = [part for part in _frozen(self.values) if part], values
         while old:
-            del old[-_AT_ONCE:]  # a gigabyte at once takes a third of a second
+            del old[-_AT_ONCE:]  # freeing a gigabyte in one step blocks for a third of a second
             yield
 
 
@@ -95,7 +95,7 @@ def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:
     lines: list[str] = []
     size = 0
     while parts:
-        part = parts.pop()  # let go of one after the other: a million keys at once take 50 ms
+        part = parts.pop()  # free shards one by one: a million keys in one step block for 50 ms
         if not part:
             continue
         lines.append(json.dumps(part) + "\n")
@@ -109,7 +109,7 @@ def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:
 
 @set_module("orbit_net.raft")
 class ReplicatedKeyValue:
-    """What clients on the leader's node use. Each method raises as :meth:`RaftConsensus.propose` does."""
+    """A linearizable key-value client for use on the leader. Methods raise like :meth:`RaftConsensus.propose`."""
 
     def __init__(self, consensus: RaftConsensus, store: KeyValueStore) -> None:
         self._consensus = consensus
@@ -121,16 +121,16 @@ class ReplicatedKeyValue:
         return applied.index
 
     async def delete(self, key: str) -> Any:
-        """Remove a key; return what it had."""
+        """Delete a key and return its previous value."""
         return (await self._consensus.propose(UserCommand({"Delete": {"key": key}}))).result
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
-        """Set a value if it is ``expected`` (None: absent); return whether it was."""
+        """Set a value if the current one equals ``expected`` (None for absent), and return whether it did."""
         command = UserCommand({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
         return bool((await self._consensus.propose(command)).result)
 
     async def get(self, key: str) -> Any:
-        """Return the value, as new as any write that ended before this call."""
-        # A leader that was replaced does not know it yet, and its store may be old: a majority is asked first.
+        """Return the value of a key, or None. The read reflects every write that completed before this call."""
+        # A deposed leader may not know it yet and have stale data, so confirm leadership with a majority first.
         await self._consensus.read_index()
         return self._store.values.get(key)

@@ -1,4 +1,4 @@
-"""What observers are told of one node of a cluster. Loaded only where there are some."""
+"""Emits the observer events of a Raft node. Imported only when there is an observer."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class ReportedWaiter(Waiter):
-    """Waits for the outcome of a proposal on ``node``, and tells it."""
+    """A proposal's waiter that emits ``ProposalStarted`` and ``ProposalEnded``."""
 
     __slots__ = ("_node", "_number", "began")
 
@@ -43,7 +43,7 @@ class ReportedWaiter(Waiter):
         self.context = context_of(fields)
 
     async def settle(self) -> None:
-        """Wait; neither a result nor an error means that the time is up, or that the proposer waits no more."""
+        """Wait, and emit the outcome. It is unknown if the proposal timed out or was cancelled."""
         try:
             await super().settle()
         finally:
@@ -56,36 +56,36 @@ class ReportedWaiter(Waiter):
 
 
 class NodeReport:
-    """Tells of the log of ``node``, and of each phase of the entries that observers follow."""
+    """Emits the commit and apply events of ``node``, and the phase timings of traced entries."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._logged: dict[int, float] = {}
-        """When an entry that is followed came into the log, by its index."""
+        """When each traced entry was appended, by index."""
         self._committed: deque[tuple[Entry, float]] = deque()
-        """Those that wait for the state machine, and since when."""
+        """Traced entries that wait to be applied, with their commit time."""
 
     def proposal(self) -> ReportedWaiter:
-        """Tell that a command is proposed; return its waiter, which tells the outcome."""
+        """Emit ``ProposalStarted`` and return a waiter that emits the outcome."""
         return ReportedWaiter(self._node)
 
     def appended(self, waiter: ReportedWaiter) -> None:
-        """Take note that the command is in the log of this node, which leads."""
-        self._tell(waiter.index, "append", waiter.began, waiter.context)
+        """Emit the "append" phase of a proposal on the leader."""
+        self._emit_phase(waiter.index, "append", waiter.began, waiter.context)
 
     def logged(self, entries: Sequence[Entry]) -> None:
-        """Take note of what the storage is given."""
+        """Record when traced entries were passed to storage."""
         now = anyio.current_time()
         self._logged.update((entry.index, now) for entry in entries if entry.context)
 
     def stored(self, entries: Sequence[Entry]) -> None:
-        """Take note of what is durable here."""
+        """Emit the "fsync" phase of the traced entries."""
         for entry in entries if self._logged else ():
             if entry.index in self._logged:
-                self._tell(entry.index, "fsync", self._logged[entry.index], entry.context)
+                self._emit_phase(entry.index, "fsync", self._logged[entry.index], entry.context)
 
     def handed_out(self, ready: Ready) -> None:
-        """Tell what the state machine gets."""
+        """Emit the events for a ``Ready``'s snapshot and committed entries."""
         audience = observed.raft
         if audience is None:
             return
@@ -101,20 +101,20 @@ class NodeReport:
         now = anyio.current_time()
         for entry in entries:
             if entry.index in self._logged:
-                self._tell(entry.index, "commit", self._logged[entry.index], entry.context)
+                self._emit_phase(entry.index, "commit", self._logged[entry.index], entry.context)
                 self._committed.append((entry, now))
-        # Another leader's entry may have taken the place of one that is followed.
+        # A traced entry may have been overwritten by another leader.
         self._logged = {index: since for index, since in self._logged.items() if index > last}
 
     def applied(self, index: int, committed: int) -> None:
-        """Tell how far the state machine is, and how much it has before it."""
+        """Emit the "apply" phase of entries up to ``index``, and the apply lag."""
         while self._committed and self._committed[0][0].index <= index:
             entry, since = self._committed.popleft()
-            self._tell(entry.index, "apply", since, entry.context)
+            self._emit_phase(entry.index, "apply", since, entry.context)
         if observed.raft is not None:
             observed.raft.tell(ApplyLag(self._node, index, committed - index))
 
-    def _tell(self, index: int, phase: str, since: float, context: Context) -> None:
+    def _emit_phase(self, index: int, phase: str, since: float, context: Context) -> None:
         if context and observed.raft is not None:
             seconds = anyio.current_time() - since
             observed.raft.tell(EntryPhase(self._node, index, phase, seconds, context))

@@ -1,4 +1,4 @@
-"""What a turn of the core has changed, for the transport, the log and the application."""
+"""Publishes Raft state changes (leader, term, membership) to the log, event handlers, observers and the transport."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.raft")
 
 
-class LeaderNotice:
-    """Compares what the node ``name`` knows after each turn with what it knew before."""
+class LeaderChangeLog:
+    """Logs the elections and leader changes that the node ``name`` sees."""
 
     __slots__ = ("_leader", "_name", "_standing", "_stood", "_term")
 
@@ -43,14 +43,14 @@ class LeaderNotice:
         self._standing = LogRateLimiter(OUTAGE)
 
     def update(self, role: Role, term: int, leader: NodeId | None, now: float) -> None:
-        """Write what is new: a candidacy and a leader as INFO, a leader that is lost as WARNING.
+        """Log an election or a new leader at INFO, and a lost leader at WARNING.
 
-        Where nobody is elected, a node stands again and again: that is one line a minute.
+        Repeated elections without a winner are logged once a minute.
         """
         if role is Role.CANDIDATE and term != self._stood:
             self._stood = term
             level, extra = self._standing.level(now, logging.INFO), {"node": self._name, "term": term}
-            _log.log(level, "%s stands for election in term %d", self._name, term, extra=extra)
+            _log.log(level, "%s started an election in term %d", self._name, term, extra=extra)
         if (term, leader) == (self._term, self._leader):
             return
         before, former = self._term, self._leader
@@ -58,31 +58,31 @@ class LeaderNotice:
         if leader is not None:
             self._standing.reset()
             extra = {"node": self._name, "leader": str(leader), "term": term}
-            _log.info("%s: %s leads term %d", self._name, leader, term, extra=extra)
+            _log.info("%s: %s is the leader of term %d", self._name, leader, term, extra=extra)
         elif former is not None and str(former) == self._name:
             extra = {"node": self._name, "term": before}
-            _log.info("%s leads term %d no more", self._name, before, extra=extra)
+            _log.info("%s stepped down as leader of term %d", self._name, before, extra=extra)
         elif former is not None:
             extra = {"node": self._name, "leader": str(former), "term": before}
-            _log.warning("%s has lost %s, the leader of term %d", self._name, former, before, extra=extra)
+            _log.warning("%s lost contact with %s, the leader of term %d", self._name, former, before, extra=extra)
 
     def __repr__(self) -> str:
-        return f"<LeaderNotice of {self._name}: {self._leader} in term {self._term}>"
+        return f"<LeaderChangeLog of {self._name}: {self._leader} in term {self._term}>"
 
 
-_CAN: Final = (
-    "they get entries and heartbeats; their votes and acknowledgements promise nothing and do not count, and they get "
-    "no votes, no snapshots and no leadership"
+_LOGLESS: Final = (
+    "they receive entries and heartbeats, but do not count towards quorums, receive no snapshots "
+    "and cannot become the leader"
 )
 _TRUST: Final = "If they do store their log and their votes durably, list them in RaftConfig.trusted"
 _NEW: Final = (
-    "they have lost their disk, or are started for the first time. In case they have forgotten promises, their votes "
-    "and acknowledgements do not count until they have caught up, which needs nothing but time"
+    "they are new or have lost their disk, and do not count towards quorums until they have caught up, "
+    "which happens automatically"
 )
 
 
-class PromiseNotice:
-    """Looks at the members after each turn. One WARNING for each new set of those without a log, or with a new one."""
+class EligibilityLog:
+    """Logs a warning whenever the set of logless members, or of members that are catching up, changes."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -90,40 +90,40 @@ class PromiseNotice:
         self._logless: frozenset[str] = frozenset()
         self._newcomers: frozenset[str] = frozenset()
         self._announced: frozenset[str] = frozenset()
-        self._reign = 0
+        self._leader_term = 0
 
     def update(self, core: RaftCore) -> None:
-        """Write what there is to say."""
+        """Log any change since the last call."""
         membership, promises = core.log.membership, core.promises
         seen = membership, promises.logless, promises.newcomers
         if all(map(is_, self._seen, seen)):
             return
         self._seen = seen
-        self._tell_logless(membership, promises)
-        # Where no log has an entry, all are new, and nobody minds.
+        self._log_logless(membership, promises)
+        # In a new cluster all logs are empty, which is normal.
         if core.log.last_index:
-            self._tell_newcomers(membership, promises, core.term if core.role is Role.LEADER else 0)
+            self._log_newcomers(membership, promises, core.term if core.role is Role.LEADER else 0)
 
-    def _tell_logless(self, membership: Membership, promises: QuorumEligibility) -> None:
+    def _log_logless(self, membership: Membership, promises: QuorumEligibility) -> None:
         affected = promises.logless & membership.members
-        # Once for each set of members, and not at each heartbeat that says it again.
+        # Once per set of members, not at every heartbeat.
         if affected and affected != self._logless:
             _log.warning(
-                "%s: these members keep no log: %s; %s. %s",
+                "%s: these members persist no log: %s; %s. %s",
                 self._name,
                 ", ".join(sorted(affected)),
-                _CAN,
+                _LOGLESS,
                 self._outlook(membership, promises),
                 extra={"members_without_log": sorted(affected), "quorum_possible": promises.possible(membership)},
             )
         self._logless = affected
 
-    def _tell_newcomers(self, membership: Membership, promises: QuorumEligibility, reign: int) -> None:
-        """Write of voters only, for learners are new as a rule. That one has caught up only its leader knows."""
+    def _log_newcomers(self, membership: Membership, promises: QuorumEligibility, leader_term: int) -> None:
+        """Log voters only, since learners normally start empty. Only the leader knows when one has caught up."""
         affected = promises.newcomers & membership.voters
         if affected - self._announced:
             _log.warning(
-                "%s: these members have a new log: %s; %s. Until then, %d of %s have to be up, or all members",
+                "%s: these members started with an empty log: %s; %s. Until then, %d of %s must be up, or all members",
                 self._name,
                 ", ".join(sorted(affected)),
                 _NEW,
@@ -131,47 +131,53 @@ class PromiseNotice:
                 ", ".join(sorted(membership.voters - promises.discounted)) or "none",
                 extra={"members_with_new_log": sorted(affected)},
             )
-        admitted = (self._newcomers - affected) & membership.voters if reign == self._reign != 0 else frozenset()
+        admitted = (
+            (self._newcomers - affected) & membership.voters if leader_term == self._leader_term != 0 else frozenset()
+        )
         if admitted:
-            _log.warning("%s: these members have caught up, and count: %s", self._name, ", ".join(sorted(admitted)))
+            _log.warning(
+                "%s: these members have caught up and now count towards quorums: %s",
+                self._name,
+                ", ".join(sorted(admitted)),
+            )
         self._announced = (self._announced | affected) - admitted
-        self._newcomers, self._reign = affected, reign
+        self._newcomers, self._leader_term = affected, leader_term
 
     def _outlook(self, membership: Membership, promises: QuorumEligibility) -> str:
         if promises.possible(membership):
             keepers = ", ".join(sorted(membership.voters - promises.logless))
-            return f"Of {keepers}, {len(membership.voters) // 2 + 1} have to be up to elect a leader and to commit"
-        return "No majority keeps a log: no leader is elected and nothing is committed. " + _TRUST
+            return f"Of {keepers}, {len(membership.voters) // 2 + 1} must be up to elect a leader and to commit"
+        return "No majority persists a log, so no leader can be elected and nothing can be committed. " + _TRUST
 
 
 _LIMIT: Final = 256
 
 
 class EventNotifier:
-    """Notices what is new, and tells it from a task of its own."""
+    """Delivers leader and term changes to :class:`RaftEventHandler` objects, from its own task."""
 
     def __init__(self, handlers: Iterable[RaftEventHandler]) -> None:
         self._handlers = tuple(handlers)
         self._term = 0
         self._leader: NodeId | None = None
-        # A handler that hangs loses the oldest news, and costs neither memory nor the driver's time.
+        # If a handler hangs, the oldest events are dropped, so it costs neither memory nor driver time.
         self._queue: deque[Callable[[RaftEventHandler], Coroutine[Any, Any, None]]] = deque(maxlen=_LIMIT)
         self._more = Signal()
 
     def add(self, handler: RaftEventHandler) -> None:
-        """Tell another one, from the next news on."""
+        """Add a handler. It receives events from now on."""
         self._handlers = (*self._handlers, handler)
 
     def remove(self, handler: RaftEventHandler) -> None:
-        """Tell it nothing more."""
+        """Remove a handler."""
         self._handlers = tuple(each for each in self._handlers if each is not handler)
 
     def update_state(self, term: int, leader: NodeId | None) -> None:
-        """Compare with what was known, and queue what is new."""
+        """Queue the events for a change of term or leader."""
         if term == self._term and leader == self._leader:
             return
         former, former_term = self._leader, self._term
-        # A term may pass without any leader: then there is none to lose.
+        # A term can pass without any leader.
         if former is not None:
             self._queue.append(lambda handler: handler.on_leader_lost(former, former_term))
         if term != former_term:
@@ -182,7 +188,7 @@ class EventNotifier:
         self._more.set()
 
     async def run(self) -> None:
-        """Tell everything in order, until cancelled."""
+        """Deliver the events in order, until cancelled."""
         while True:
             while self._queue:
                 call = self._queue.popleft()
@@ -191,25 +197,25 @@ class EventNotifier:
                         await call(handler)
                     except BaseException as error:  # noqa: BLE001 - a handler may raise anything
                         reraise_fatal(error)
-                        _log.error("%r failed", handler, exc_info=True)
+                        _log.error("Raft event handler %r failed", handler, exc_info=True)
             await self._more.wait()
 
 
-class CoreNews:
-    """Passes on addresses, promises and leaders of ``node`` when they change; ``leader`` returns the present one."""
+class StateChangePublisher:
+    """Detects changes in the core of ``node`` and publishes them. ``leader`` returns the current leader."""
 
     def __init__(self, node: str, notifier: EventNotifier, leader: Callable[[], NodeId | None]) -> None:
         self._notifier = notifier
         self._leader = leader
-        self._promises = PromiseNotice(node)
-        self._leaders = LeaderNotice(node)
+        self._promises = EligibilityLog(node)
+        self._leaders = LeaderChangeLog(node)
         self._seen: tuple[object, ...] = ()
-        self._told: tuple[object, ...] = ()
+        self._emitted: tuple[object, ...] = ()
         self._node = node
         self._joining = False
 
     def look(self, driver: Driver, router: MessageRouter) -> None:
-        """Look at the core after a turn."""
+        """Publish any change made by the last driver turn."""
         core = driver.core
         with_log = core._bootstrap.with_log  # noqa: SLF001 - the attributes of RaftCore are public
         if with_log and not self._joining and not core.log.last_index and core._timer.forsaken:  # noqa: SLF001
@@ -218,7 +224,7 @@ class CoreNews:
             _log.warning(text, self._node, min(with_log))
         membership, promises = core.log.membership, core.promises
         seen = membership, promises.logless, promises.newcomers, core.role, core.term, core.leader, driver.stopped
-        # Most turns are about entries, and there are many.
+        # Fast path: most turns only replicate entries.
         if seen == self._seen:
             return
         self._seen = seen
@@ -229,12 +235,12 @@ class CoreNews:
             self._leaders.update(core.role, core.term, leader, anyio.current_time())
         self._notifier.update_state(core.term, leader)
         if observed.raft is not None and not driver.stopped:
-            self._tell(observed.raft, core.role.value, core.term, core.leader)
+            self._emit(observed.raft, core.role.value, core.term, core.leader)
 
-    def _tell(self, audience: Audience, role: str, term: int, leader: str | None) -> None:
-        """Tell observers of a role, a term and a leader that they have not heard of."""
-        if (role, term, leader) != self._told:
-            from orbit_net._base.observe.raft import RaftRoleChanged  # noqa: PLC0415 - few observe
+    def _emit(self, audience: Audience, role: str, term: int, leader: str | None) -> None:
+        """Emit ``RaftRoleChanged`` if the role, term or leader has changed."""
+        if (role, term, leader) != self._emitted:
+            from orbit_net._base.observe.raft import RaftRoleChanged  # noqa: PLC0415 - loaded only when observed
 
-            self._told = role, term, leader
+            self._emitted = role, term, leader
             audience.tell(RaftRoleChanged(self._node, term, role, leader))

@@ -1,4 +1,4 @@
-"""The way to one other node: a channel of its own, an outbox that drops, and a new connection after each failure."""
+"""The connection to one Raft peer: a bounded outbox, the ``Exchange`` stream or unary calls, and reconnection."""
 
 from __future__ import annotations
 
@@ -48,21 +48,29 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.raft")
 
 _OUTBOX: Final = 256
-"""Messages that wait for the connection: more than the window of unanswered appends, so that a burst fits."""
+"""Maximum queued messages. It exceeds the AppendEntries window, so that a burst fits."""
 _PAUSE: Final = 0.05
-"""Seconds between two connections: a heartbeat, for a node that is back should hear it before it is a candidate."""
+"""Seconds between connection attempts: one heartbeat, so that a restarted node finds the leader before it campaigns."""
 _REPORT: Final = 0.1
 _CLOSE_GRACE: Final = 0.2
 _CHUNK: Final = 262_144
 
 
 class RaftPeer:
-    """Messages to ``peer`` in their order, and the answers to ``receiver``.
+    """Sends messages to one peer in order, and passes its responses to ``receiver``.
 
-    ``make_channel`` makes one for each connection; after ``silence`` seconds without any answer it is given up. Each
-    call begins with what ``metadata`` returns then. What cannot be sent is dropped, and the receiver is told once for
-    each connection that ended. ``report_cluster`` is called with whether the peer has rejected the cluster ID. A
-    ``trusted`` peer without ``Exchange`` is never sent a pre-vote.
+    Messages that cannot be sent are dropped, and the receiver is notified once per failed connection.
+
+    Args:
+        node: This node's name.
+        peer: The peer's name.
+        address: The peer's channel target.
+        receiver: Gets responses and failure reports.
+        make_channel: Creates the channel for each connection attempt.
+        metadata: Returns the metadata for each call.
+        report_cluster: Called with whether the peer has rejected the cluster ID.
+        silence: Seconds without a response after which the connection is abandoned.
+        trusted: The peer is listed in ``RaftConfig.trusted``. Without ``Exchange`` it is never sent a pre-vote.
     """
 
     def __init__(
@@ -82,7 +90,7 @@ class RaftPeer:
         self.dropped = 0
         self.connections = 0
         self.legacy = False
-        """Whether the peer refused ``Exchange`` and is asked call by call."""
+        """Whether the peer lacks ``Exchange`` and gets unary calls."""
         self._node = node
         self._address = address
         self._receiver = receiver
@@ -96,15 +104,15 @@ class RaftPeer:
         self._work = Signal()
         self._session: anyio.CancelScope | None = None
         self._unanswered_since: float | None = None
-        self._away = LogRateLimiter.for_connections()
-        self._defects = LogRateLimiter(OUTAGE)
-        self._behind = LogRateLimiter(OUTAGE)
-        self._unproven: list[Message] = []  # sent before the peer has shown that it knows Exchange
+        self._outage_log = LogRateLimiter.for_connections()
+        self._error_log = LogRateLimiter(OUTAGE)
+        self._snapshot_log = LogRateLimiter(OUTAGE)
+        self._unproven: list[Message] = []  # sent before the peer has shown that it supports Exchange
 
     def send(self, message: Message) -> None:
-        """Queue a message, or drop it when too many wait."""
+        """Queue a message, or drop it if the outbox is full."""
         if isinstance(message, InstallSnapshot):
-            # A newer one has all that the one before it had, which need not be sent any more.
+            # A newer snapshot supersedes a queued one.
             self._snapshot = message
         elif len(self._outbox) >= _OUTBOX:
             self.dropped += 1
@@ -114,7 +122,7 @@ class RaftPeer:
         self._work.set()
 
     def move(self, address: str) -> None:
-        """Reach the peer at another address from now on: the connection is given up."""
+        """Change the peer's address and close the current connection."""
         if address != self._address:
             self._address = address
             if self._session is not None:
@@ -130,24 +138,23 @@ class RaftPeer:
             try:
                 await self._connect()
             except OrbitError as error:
-                self._note(error)
-            except BaseException as error:  # noqa: BLE001 - an interceptor of the user's may raise anything
+                self._log_failure(error)
+            except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
                 reraise_fatal(error)
-                self._note(error)
-            # Raft sends again what still matters. What has waited for this connection is of another moment, and would
-            # reach the peer before what is said now.
+                self._log_failure(error)
+            # Drop the stale queue: Raft resends what still matters, and old messages would delay new ones.
             self._outbox.clear()
             self._snapshot = None
             self._receiver.unreachable(self.peer)
             await anyio.sleep(_PAUSE)
 
-    def _note(self, error: BaseException) -> None:
-        """Tell the log of a connection that has failed."""
+    def _log_failure(self, error: BaseException) -> None:
+        """Log a failed connection."""
         now = anyio.current_time()
         self._report_cluster(isinstance(error, RpcError) and error.message == OTHER_CLUSTER)
         away = isinstance(error, OrbitError)
-        level = self._away.level(now) if away else self._defects.level(now, logging.ERROR)
-        text = "%s has no connection to %s at %s, and goes on trying: %s"
+        level = self._outage_log.level(now) if away else self._error_log.level(now, logging.ERROR)
+        text = "%s cannot reach Raft peer %s at %s, retrying: %s"
         values = self._node, self.peer, self._address, str(error) or type(error).__name__
         extra = {"node": self._node, "peer": self.peer}
         _log.log(level, text, *values, exc_info=None if away else error, extra=extra)
@@ -156,11 +163,11 @@ class RaftPeer:
         with anyio.CancelScope() as scope:
             async with self._make_channel(self._address) as channel:
                 try:
-                    await self._converse(RaftConsensusStub(channel))
+                    await self._run_session(RaftConsensusStub(channel))
                 finally:
                     scope.deadline = anyio.current_time() + _CLOSE_GRACE
 
-    async def _converse(self, stub: RaftConsensusStub) -> None:
+    async def _run_session(self, stub: RaftConsensusStub) -> None:
         with anyio.CancelScope() as self._session:
             self.legacy = False
             self._unproven = []
@@ -169,21 +176,21 @@ class RaftPeer:
             except RpcError as error:
                 if error.status is not Status.UNIMPLEMENTED:
                     raise
-                # What has gone into the stream was not taken in. It goes back to the front, for the first of it may be
-                # a request for a vote, and to lose that costs an election timeout.
+                # The peer did not process what was sent on the stream. Requeue it, since losing a vote request costs an
+                # election timeout.
                 self.legacy = True
                 self._outbox.extendleft(reversed(self._unproven))
-                await self._ask_one_by_one(stub)
+                await self._send_unary(stub)
 
     async def _next(self) -> Message | None:
-        """Wait for something to send; None for the snapshot."""
+        """Wait for the next message. Returns None if a snapshot is to be sent."""
         while not self._outbox:
             if self._snapshot is not None:
                 return None
             await self._work.wait()
         return self._outbox.popleft()
 
-    # --- peers of this kind ----------------------------------------------------------------------
+    # --- peers with Exchange ---------------------------------------------------------------------
 
     async def _exchange(self, stub: RaftConsensusStub) -> None:
         failures: list[OrbitError] = []
@@ -192,8 +199,7 @@ class RaftPeer:
             try:
                 await action()
             except OrbitError as error:
-                # The three fail together when the connection does: the first says why, and a group of exceptions would
-                # say it thrice.
+                # All three tasks fail when the connection does. Report the first error instead of a group.
                 failures.append(error)
             tasks.cancel_scope.cancel()
 
@@ -206,11 +212,11 @@ class RaftPeer:
                     self._unanswered_since = None
                     if not proven:
                         proven = True
-                        self._away.reset()
+                        self._outage_log.reset()
                         self._report_cluster(False)
                     self._unproven.clear()
                     message = message_from_proto(answer, self._node)
-                    if message.sender != self.peer:  # asked here, for this is done all the time
+                    if message.sender != self.peer:  # checked inline: this is the hot path
                         self._check(message)
                     self._receiver.receive(message)
 
@@ -235,12 +241,12 @@ class RaftPeer:
             raise failures[0]
 
     def _check(self, answer: Message) -> Message:
-        if answer.sender != self.peer:  # the address is another node's by now, or this one votes for others
-            raise DecodeError(f"{self.peer} answers as {answer.sender}")
+        if answer.sender != self.peer:  # the address now belongs to another node, or the peer is forging responses
+            raise DecodeError(f"expected a response from {self.peer}, got one from {answer.sender}")
         return answer
 
     async def _watch(self) -> None:
-        """Return when nothing was answered for too long: the other end may be gone without a word."""
+        """Return when the peer has not responded for too long, as on a half-open connection."""
         while True:
             await anyio.sleep(self._silence / 4)
             since = self._unanswered_since
@@ -253,36 +259,42 @@ class RaftPeer:
         tasks.start_soon(self._send_snapshot, stub, request)
 
     async def _send_snapshot(self, stub: RaftConsensusStub, request: InstallSnapshot) -> None:
-        """Send one snapshot beside the other messages, so that heartbeats do not wait for it."""
+        """Send a snapshot on its own stream, so that it does not delay heartbeats."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._report_snapshot)
             try:
                 answer = await stub.install_snapshot(_chunks(request), metadata=self._metadata())
                 self._receiver.receive(self._check(append_response_from_proto(answer, self._node)))
             except OrbitError as error:
-                _log.log(self._behind.level(anyio.current_time()), "the snapshot for %s failed: %s", self.peer, error)
+                _log.log(
+                    self._snapshot_log.level(anyio.current_time()),
+                    "failed to send a snapshot to %s: %s",
+                    self.peer,
+                    error,
+                )
                 self._receiver.unreachable(self.peer)
             tasks.cancel_scope.cancel()
 
     async def _report_snapshot(self) -> None:
-        """Tell while the call lasts that it does: a large state travels for longer than a leader would wait."""
+        """Report progress periodically, so that the leader does not time out a large snapshot."""
         while True:
             self._receiver.snapshot_travels(self.peer)
             await anyio.sleep(_REPORT)
 
     # --- peers without Exchange ------------------------------------------------------------------
 
-    async def _ask_one_by_one(self, stub: RaftConsensusStub) -> None:
+    async def _send_unary(self, stub: RaftConsensusStub) -> None:
         has_pre_vote: bool | None = False if self._trusted else None
         while True:
             message = await self._next()
             if has_pre_vote is None and isinstance(message, VoteRequest) and message.pre_vote:
-                # A peer that keeps a log also knows pre-votes. A request of term 0 finds that out and raises no term.
+                # A peer that persists a log supports pre-vote. A request in term 0 detects that without raising its
+                # term.
                 probe = replace(message, term=0)
                 has_pre_vote = (await ask_vote(stub, probe, self._silence, self._metadata())).keeps_log
             match message:
                 case VoteRequest(pre_vote=True) if not has_pre_vote:
-                    # It has no pre-vote, so it cannot object; to ask it would raise its term.
+                    # The peer would treat a pre-vote as a real one and raise its term, so grant it locally.
                     answer: Message = VoteResponse(
                         message.term,
                         self.peer,
@@ -298,13 +310,13 @@ class RaftPeer:
                     answer = await ask_append(stub, message, self._silence, self._metadata())
                 case None:
                     self._snapshot = None
-                    level = self._behind.level(anyio.current_time())
-                    _log.log(level, "%s needs a snapshot and has no way to take one", self.peer)
+                    level = self._snapshot_log.level(anyio.current_time())
+                    _log.log(level, "%s needs a snapshot but does not support InstallSnapshot", self.peer)
                     self._receiver.unreachable(self.peer)
                     continue
                 case _:
                     continue
-            self._away.reset()
+            self._outage_log.reset()
             self._report_cluster(False)
             self._receiver.receive(self._check(answer))
 
@@ -315,7 +327,7 @@ class RaftPeer:
 async def ask_vote(
     stub: RaftConsensusStub, request: VoteRequest, timeout: float, metadata: Mapping[str, str]
 ) -> VoteResponse:
-    """Ask by ``RequestVote``."""
+    """Call ``RequestVote``."""
     answer = await stub.request_vote(vote_to_proto(request), timeout=timeout, metadata=metadata)
     return vote_response_from_proto(answer, request.sender)
 
@@ -323,13 +335,13 @@ async def ask_vote(
 async def ask_append(
     stub: RaftConsensusStub, request: AppendEntriesRequest, timeout: float, metadata: Mapping[str, str]
 ) -> AppendEntriesResponse:
-    """Ask by ``AppendEntries``."""
+    """Call ``AppendEntries``."""
     answer = await stub.append_entries(append_to_proto(request), timeout=timeout, metadata=metadata)
     return append_response_from_proto(answer, request.sender, request)
 
 
 async def _chunks(request: InstallSnapshot) -> AsyncIterator[SnapshotChunkProto]:
-    """Yield a head without data, and then the data, which is read from the disk as the peer takes it."""
+    """Yield a header chunk and then the data, which is read from disk as the peer's flow control allows."""
     snapshot = request.snapshot
     yield SnapshotChunkProto(
         term=request.term,

@@ -1,4 +1,4 @@
-"""Who may speak to a node of Raft, and how it shows the others that it may speak to them."""
+"""Authentication of Raft peers, by cluster ID and, if configured, by certificate or shared secret."""
 
 from __future__ import annotations
 
@@ -28,33 +28,35 @@ OTHER_CLUSTER: Final = "the two nodes have different cluster IDs"
 """The message of the PERMISSION_DENIED for a member of another cluster. The caller recognises it by this text."""
 
 _AHEAD: Final = 1_000
-"""How far such a candidate may raise the term. Of one that is further ahead this node hears when it answers the leader:
-on a way that is certain, where nobody can use up the terms."""
+"""How far an unverified candidate may raise the term. A higher term is learned only from a response to this node's own
+request, so that no client can exhaust the terms.
+"""
 _BEFORE_ALL: Final = -1
-"""A term that is over everywhere: a request of it is refused and changes nothing."""
+"""A term that is stale on every node: a request with it is rejected and changes nothing."""
 _SMALL: Final = 65_536
-"""Bytes that somebody may say at once who has not shown that he has the log: a node of Orbit-RS asks for a vote, or
-sends a heartbeat. Whatever else he says is refused, and must not be inflated and read for that."""
+"""Maximum message size for a peer without the cluster ID, enough for an Orbit-RS vote request or heartbeat. Its other
+messages are rejected anyway, so they need not be decompressed and parsed.
+"""
 _CLUSTER: Final = "orbit-raft-cluster"
-"""The metadata of each call between nodes: the number of the cluster, by which they know each other."""
+"""The metadata key that carries the cluster ID in calls between nodes."""
 
 
 class Relation(Enum):
-    """What a node is to this one, as far as that can be told without a proof of who it is."""
+    """How far a peer is verified without certificates or a shared secret."""
 
-    KIN = "kin"
-    """It has the log of this cluster; or this node has none yet, and cannot tell."""
-    NAMESAKE = "namesake"
-    """It has the name of a member, and no more: one that has lost its disk, one of Orbit-RS, or anybody."""
-    STRANGER = "stranger"
+    VERIFIED = "verified"
+    """It presented the cluster ID, or this node has none to compare with yet."""
+    NAME_ONLY = "name-only"
+    """It has a member's name but no cluster ID: a node that lost its disk, an Orbit-RS node, or an impostor."""
+    UNKNOWN = "unknown"
 
 
 class PeerAuthenticator:
-    """Lets nobody speak to ``node_id`` who is not certain to belong to its cluster.
+    """Rejects Raft messages to ``node_id`` from peers that do not belong to its cluster.
 
-    With ``security`` it says who somebody is. Without, whoever knows the number of the cluster has its log
-    (:class:`ClusterId`). Before there is a number, members are known by their names, and a
-    node that knows no members believes everybody: it waits for the one who has added it.
+    With ``security``, peers prove their identity. Without it, presenting the cluster ID counts as proof of having the
+    log. Until there is a cluster ID, members are recognised by name, and a node that knows no members accepts any peer,
+    because it is waiting to be added.
     """
 
     def __init__(self, node_id: NodeId, security: ClusterSecurity | None) -> None:
@@ -67,17 +69,17 @@ class PeerAuthenticator:
         self._foreign: set[str] = set()
 
     def begin(self, driver: Driver, reaches: Callable[[str], bool]) -> None:
-        """Go by the log that ``driver`` has; ``reaches`` tells whether there is an address for a node."""
+        """Attach to the running ``driver``. ``reaches`` returns whether the transport has an address for a node."""
         self._driver, self._reaches = driver, reaches
 
     @property
     def refused(self) -> int:
-        """How many messages were refused: of strangers, and such as no node of the cluster sends."""
+        """The number of rejected messages, whether unauthenticated or invalid."""
         return self.gate.refused + (0 if self._driver is None else self._driver.core.refusals.count)
 
     @property
     def metadata(self) -> dict[str, str]:
-        """What this node's own calls say."""
+        """The metadata for this node's own calls to its peers."""
         number = 0 if self._driver is None else self._driver.core.kinship.number
         return {_CLUSTER: str(number)} if number else {}
 
@@ -86,19 +88,19 @@ class PeerAuthenticator:
         return self._driver is not None and name in self._driver.core.config.trusted
 
     def relation(self, name: str, number: int) -> Relation:
-        """Return what a node is that has this name and gives this number; 0 is none."""
+        """Classify a peer by its name and the cluster ID that it presents (0 for none)."""
         assert self._driver is not None
         core = self._driver.core
         log, kinship = core.log, core.kinship
         if kinship.recognizes(number):
-            return Relation.KIN
+            return Relation.VERIFIED
         known = not log.membership.members or log.names(name) or self._reaches(name)
         if known and (kinship.may_change_to(number) or name in core.config.trusted):
-            return Relation.KIN
-        return Relation.NAMESAKE if known else Relation.STRANGER
+            return Relation.VERIFIED
+        return Relation.NAME_ONLY if known else Relation.UNKNOWN
 
     def limit(self, call: ServerStream[Any, Any]) -> None:
-        """Let a client say little at once until it is certain who it is; to be called before anything is received."""
+        """Limit the message size of a call from an unverified peer. Call this before receiving."""
         if self._driver is not None:
             core = self._driver.core
             number = _number(call.metadata.get(_CLUSTER))
@@ -106,19 +108,19 @@ class PeerAuthenticator:
                 call.limit_messages(_SMALL)
 
     def check(self, call: ServerStream[Any, Any], message: Message) -> Message | None:
-        """Return None if the client may say everything as the sender of ``message``, from now on.
+        """Authenticate the call as the sender of ``message``, and return None if that succeeds.
 
-        Raises :class:`GRPCError`: PERMISSION_DENIED for those who may not, which is counted, and UNAVAILABLE while the
-        node takes no part. Without ``security`` some are told no in the words of Raft instead: what is returned for
-        them is to be heard in the place of the message, and has no other answer.
+        Without ``security``, some unverified peers get a normal Raft rejection: for them this returns a harmless
+        substitute to process instead of ``message``. Otherwise it raises :class:`GRPCError` with PERMISSION_DENIED, or
+        with UNAVAILABLE if the node is not running.
         """
         if self._driver is None or self._driver.stopped:
-            raise GRPCError(Status.UNAVAILABLE, f"{self._node} takes no part now")
+            raise GRPCError(Status.UNAVAILABLE, f"Raft node {self._node} is not running")
         number = _number(call.metadata.get(_CLUSTER))
         relation = self.relation(message.sender, number)
         sender = NodeId.parse(message.sender)
-        reason = self.gate.objection(call.peer, sender, known=relation is not Relation.STRANGER)
-        if reason is None and relation is Relation.KIN:
+        reason = self.gate.objection(call.peer, sender, known=relation is not Relation.UNKNOWN)
+        if reason is None and relation is Relation.VERIFIED:
             return None
         kinship = self._driver.core.kinship
         if reason is None and number and not kinship.may_change_to(number):
@@ -127,20 +129,20 @@ class PeerAuthenticator:
                 raise self.gate.refusal(call.peer, OTHER_CLUSTER)
         elif reason is None and self.security is not None:
             return None
-        vain = None if self.security is not None else self._vain(message, known=reason is None)
-        if vain is not None:
-            return vain
+        substitute = None if self.security is not None else self._substitute(message, known=reason is None)
+        if substitute is not None:
+            return substitute
         if reason is None:
-            raise self.gate.refusal(call.peer, f"{sender} has not shown that it has the log of this cluster")
+            raise self.gate.refusal(call.peer, f"{sender} did not present this cluster's ID")
         raise GRPCError(Status.PERMISSION_DENIED, reason)
 
-    def _vain(self, message: Message, *, known: bool) -> Message | None:
-        """Return what a candidate without a log, or a leader whose term is over, may say, and get a no for it."""
+    def _substitute(self, message: Message, *, known: bool) -> Message | None:
+        """Return a substitute, certain to be rejected, for a candidate with an empty log or a stale leader."""
         assert self._driver is not None
         core = self._driver.core
         if isinstance(message, VoteRequest) and not message.last_log_index:
-            # Those of Orbit-RS stand again and again, and follow nobody whose term is below theirs. So the terms of
-            # members count; but not for a leader, nor, which is the core's business, for those who hear one.
+            # Orbit-RS nodes campaign repeatedly and follow no leader with a lower term. So adopt a member's term,
+            # unless this node is the leader or (checked by the core) has a live one.
             near = core.term < message.term <= core.term + _AHEAD
             heard = known and near and core.role is not Role.LEADER
             return replace(message, last_log_term=0) if heard else replace(message, term=_BEFORE_ALL)
@@ -149,9 +151,9 @@ class PeerAuthenticator:
         return None
 
     def report_cluster(self, peer: str, *, foreign: bool) -> None:
-        """Record whether a peer has rejected this node's cluster ID; stop the node if the rest are no majority.
+        """Record whether a peer has rejected this node's cluster ID, and stop the node if the rest are no majority.
 
-        Only responses to this node's own calls count. Anybody could send a request in the name of a member.
+        Only responses to this node's own calls count, because a request can be forged in a member's name.
         """
         if not foreign:
             self._foreign.discard(peer)
@@ -173,7 +175,7 @@ class PeerAuthenticator:
             )
 
     def __repr__(self) -> str:
-        return f"<Recognition to {self._node}, {self.refused} refused>"
+        return f"<PeerAuthenticator of {self._node}, {self.refused} rejected>"
 
 
 def _number(text: Any) -> int:

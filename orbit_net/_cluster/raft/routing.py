@@ -1,4 +1,4 @@
-"""Which way a message takes to another node: back by the call that a request came by, or by the transport."""
+"""Routing of outgoing Raft messages: responses use the incoming call, and requests use the transport."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 
 _LOCAL_CONTEXT: Final = 1 << 62
-"""Numbers from here on belong to calls that wait here for their answer; a leader's rounds never get so far."""
+"""Contexts above this identify waiting unary calls. Heartbeat round numbers never get this high."""
 _TIMEOUT: Final = 5.0
-"""Seconds that a call waits for the core; by then its leader or candidate has long asked again."""
+"""Seconds that a unary call waits for the core's response. By then its sender has retried."""
 _SLOWEST_DISK: Final = 10_000_000
-"""Bytes a second: what a snapshot may take longer, for its answer comes when it is stored."""
+"""Assumed minimum disk speed in bytes per second. It extends the timeout of a snapshot, which is persisted first."""
 
 
 class ReplyRouter:
-    """Finds the call that an answer belongs to: one that waits for just this answer, or the sender's open exchange."""
+    """Routes a response to its waiting unary call, or to the peer's open ``Exchange`` stream."""
 
     def __init__(self) -> None:
         self._replies: dict[str, ReplyQueue] = {}
@@ -48,18 +48,18 @@ class ReplyRouter:
         self._context = _LOCAL_CONTEXT
 
     def attach(self, node: str, replies: ReplyQueue) -> None:
-        """Send the answers for ``node`` over the call that its messages come by."""
+        """Send responses for ``node`` through the queue of its incoming stream."""
         self._replies[node] = replies
 
     def detach(self, node: str, replies: ReplyQueue) -> None:
-        """The call has ended."""
-        if self._replies.get(node) is replies:  # else a new call came before the old one was seen to end
+        """Unregister the queue of a stream that has ended."""
+        if self._replies.get(node) is replies:  # otherwise a newer stream has already replaced it
             del self._replies[node]
 
     async def ask(self, message: Any, receive: Callable[[Message], None], *, size: int = 0) -> Message:
-        """Hand in a request that came by a call of its own, and wait for the answer.
+        """Pass a unary call's request to the core and wait for the response.
 
-        ``size`` are the bytes that have to be stored before there is one.
+        ``size`` is the number of bytes that must be persisted before the core responds.
         """
         self._context += 1
         context = self._context
@@ -69,21 +69,23 @@ class ReplyRouter:
             with anyio.fail_after(_TIMEOUT + size / _SLOWEST_DISK):
                 answer: Message = replace(await waiter.wait(), context=message.context)
         except TimeoutError as error:
-            raise GRPCError(Status.UNAVAILABLE, f"{message.target} has no answer") from error
+            raise GRPCError(
+                Status.UNAVAILABLE, f"Raft node {message.target} timed out processing the request"
+            ) from error
         finally:
             del self._asked[context]
         return answer
 
     def close(self, error: GRPCError) -> None:
-        """Tell the calls that wait that no answer will come."""
+        """Fail all waiting unary calls with ``error``."""
         for waiter in self._asked.values():
             waiter.fail(error)
 
     def send(self, message: Message) -> bool:
-        """Send an answer if its call is still there; return whether that was, or needs no, sending."""
+        """Route a response to its call. Returns False if the message must go through the transport instead."""
         if not isinstance(message, VoteResponse | AppendEntriesResponse):
             return False
-        # A unary call has no stream to send on, and a node may have several open: the number tells which of them asked.
+        # A peer can have several unary calls open, so the context identifies the right one.
         if message.context > _LOCAL_CONTEXT:
             waiter = self._asked.get(message.context)
             if waiter is not None:
@@ -100,21 +102,21 @@ _LIMIT: Final = 256
 
 
 class ReplyQueue:
-    """Answers on their way back over the call that the requests came by; a full queue drops."""
+    """A bounded queue of responses for one incoming ``Exchange`` stream. It drops responses when full."""
 
     def __init__(self) -> None:
         self._queue: deque[Message] = deque()
         self._more = Signal()
 
     def put(self, message: Message) -> None:
-        """Queue an answer."""
-        # A leader that misses an answer sends its request again, and has a newer one then.
+        """Queue a response."""
+        # Dropping is safe: a leader that misses a response sends another request.
         if len(self._queue) < _LIMIT:
             self._queue.append(message)
             self._more.set()
 
     async def send_all(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
-        """Send what is queued, for as long as the call lives."""
+        """Send queued responses until the stream ends."""
         while True:
             while self._queue:
                 await stream.send_message(message_to_proto(self._queue.popleft()))
@@ -122,7 +124,7 @@ class ReplyQueue:
 
 
 class MessageRouter:
-    """Sends what the core of the node ``name`` says. A transport that fails has lost a message, as messages may be."""
+    """Sends the outgoing messages of the node ``name``. A transport error counts as a lost message."""
 
     def __init__(self, name: str, replies: ReplyRouter, transport: RaftTransport) -> None:
         self._name = name
@@ -132,12 +134,12 @@ class MessageRouter:
         self._failing = LogRateLimiter(OUTAGE)
 
     def send(self, message: Message) -> None:
-        """Send answers by the way the request came, if it is still there, and the rest by the transport."""
+        """Send a response on its request's call if that is still open, and anything else through the transport."""
         if not self._replies.send(message):
             self._call(self._transport.send, message)
 
     def update_addresses(self, addresses: Iterable[tuple[str, str]]) -> None:
-        """Have the transport reach the members where they are now, if that is new."""
+        """Pass the members' addresses to the transport if they have changed."""
         now = dict(addresses)
         if now == self._addresses:
             return
@@ -147,9 +149,9 @@ class MessageRouter:
                 self._call(self._transport.update_node_address, NodeId.parse(name), address)
 
     def check_address(self, address: str) -> None:
-        """Raise :class:`ConfigurationError` for an address at which the transport can reach nobody, if it can tell.
+        """Raise :class:`ConfigurationError` if the transport rejects ``address``.
 
-        To be asked before the address is proposed: once it is in the log, all members have it.
+        Call this before proposing the address, because it cannot be withdrawn from the log.
         """
         instance("address", address, str, optional=False)
         check = getattr(self._transport, "check_address", None)
@@ -157,17 +159,17 @@ class MessageRouter:
             check(address)
 
     def reaches(self, name: str) -> bool:
-        """Whether the transport was told where a node is, if it can tell."""
+        """Return whether the transport has an address for a node. False if it cannot be queried."""
         reaches = getattr(self._transport, "reaches", None)
         return reaches is not None and bool(reaches(NodeId.parse(name)))
 
     def _call(self, method: Callable[..., object], *args: object) -> None:
         try:
             method(*args)
-        except BaseException as error:  # noqa: BLE001 - a transport may be a user's
+        except BaseException as error:  # noqa: BLE001 - a user's transport may raise anything
             reraise_fatal(error)
             level = self._failing.level(anyio.current_time(), logging.ERROR)
-            _log.log(level, "%r failed", self._transport, exc_info=True)
+            _log.log(level, "Raft transport %r failed", self._transport, exc_info=True)
 
     def __repr__(self) -> str:
         return f"<MessageRouter of {self._name} by {self._transport!r}>"

@@ -1,4 +1,4 @@
-"""``orbit.consensus.RaftConsensus``: what other nodes call."""
+"""The gRPC service ``orbit.consensus.RaftConsensus``, which receives messages from other Raft nodes."""
 
 from __future__ import annotations
 
@@ -57,17 +57,17 @@ Request = TypeVar("Request")
 Decoded = TypeVar("Decoded")
 
 _LARGE: Final = 65_536
-"""Bytes of a message after which the core has its turn before the next one is read: many would fill the memory."""
-_ASKED: Final = (VoteRequest, AppendEntriesRequest, TimeoutNow)
+"""Message size in bytes above which the handler yields to the driver before reading on, to bound memory."""
+_REQUESTS: Final = (VoteRequest, AppendEntriesRequest, TimeoutNow)
 
 
 @set_module("orbit_net.raft")
 class RaftService(RaftConsensusBase):
-    """Hands the messages of other nodes to ``consensus`` and its answers back.
+    """The gRPC service that passes other nodes' Raft messages to ``consensus`` and returns its responses.
 
-    A request to a node that has stopped fails with UNAVAILABLE, a malformed one with INVALID_ARGUMENT, and one of
-    somebody who is no node of the cluster with PERMISSION_DENIED (:class:`PeerAuthenticator`).
-    Certificates, interceptors and the size of messages are its server's.
+    A request fails with UNAVAILABLE if the node is stopped, INVALID_ARGUMENT if it is malformed, and PERMISSION_DENIED
+    if the sender is not a member of the cluster. TLS, interceptors and message size limits are configured on the
+    server.
     """
 
     def __init__(self, consensus: RaftConsensus) -> None:
@@ -75,7 +75,7 @@ class RaftService(RaftConsensusBase):
         self._recognition = consensus.recognition
         self._node = str(consensus.node_id)
         self.exposed = None if consensus.recognition.security else _EXPOSED
-        """What a server warns of that strangers can reach."""
+        """The warning that a server logs if unauthenticated peers can reach this service."""
 
     def _unary_unary(
         self, method: Callable[[Any], Awaitable[Any]]
@@ -89,16 +89,16 @@ class RaftService(RaftConsensusBase):
         return limited
 
     async def request_vote(self, request: VoteRequestProto) -> VoteResponseProto:
-        """Answer a candidate."""
+        """Handle a RequestVote call."""
         message = self._decode(vote_from_proto, request)
         answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
         assert isinstance(answer, VoteResponse)
         return vote_response_to_proto(answer)
 
     async def append_entries(self, request: AppendEntriesRequestProto) -> AppendEntriesResponseProto:
-        """Answer a leader."""
+        """Handle an AppendEntries call."""
         message = self._decode(append_from_proto, request)
-        # A leader of Orbit-RS sends and commits no entries, and does not number its heartbeats as ours does.
+        # An Orbit-RS leader sends no entries, no commit index and no heartbeat round number.
         if not (message.entries or message.leader_commit or message.context):
             message = replace(message, keeps_log=False)
         answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
@@ -112,7 +112,7 @@ class RaftService(RaftConsensusBase):
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
 
     async def exchange(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
-        """Take in one node's messages until it ends the call, or the server drains."""
+        """Receive one peer's messages until it ends the stream or the server drains."""
         replies = ReplyQueue()
         sender: str | None = None
         asking: str | None = None
@@ -124,29 +124,29 @@ class RaftService(RaftConsensusBase):
                 tasks.start_soon(replies.send_all, stream)
                 async for proto in stream:
                     message = message_from_proto(proto, self._node)
-                    # Who it is is found out once: one call speaks for one node.
+                    # Authenticate once: a stream carries the messages of one node.
                     if message.sender != sender:
                         if sender is not None:
-                            raise DecodeError(f"{sender} speaks for {message.sender} as well")
-                        vain = self._recognition.check(stream, message)
-                        if vain is not None:
-                            replies.put(await self._consensus.ask(vain))
+                            raise DecodeError(f"the stream of {sender} carries a message from {message.sender}")
+                        substitute = self._recognition.check(stream, message)
+                        if substitute is not None:
+                            replies.put(await self._consensus.ask(substitute))
                             continue
                         sender = message.sender
-                    # Answers to what the other node asks go back by this call. Answers to what we ask come by one that
-                    # we have opened.
-                    if asking is None and isinstance(message, _ASKED):
+                    # Responses to the peer's requests go back on this stream. Responses to ours arrive on the stream
+                    # that we opened.
+                    if asking is None and isinstance(message, _REQUESTS):
                         asking = message.sender
                         self._consensus.replies.attach(asking, replies)
                     self._consensus.receive(message)
                     if stream.message_size > _LARGE:
                         await checkpoint()
-                # The other node has ended its side, and opens another call when it has more to say.
+                # The peer has half-closed. It opens a new stream when it has more to send.
                 tasks.cancel_scope.cancel()
         except* DecodeError as errors:
             refusal = GRPCError(Status.INVALID_ARGUMENT, str(errors.exceptions[0]))
         except* OrbitError:
-            pass  # the other end, or the connection, is gone
+            pass  # the peer or the connection is gone
         except* GRPCError as errors:
             refusal = errors.exceptions[0]
         finally:
@@ -156,16 +156,16 @@ class RaftService(RaftConsensusBase):
             raise refusal
 
     async def install_snapshot(self, requests: AsyncIterator[SnapshotChunkProto]) -> AppendEntriesResponseProto:
-        """Take in a snapshot, and answer when it is installed."""
+        """Receive a snapshot, and respond once it is installed."""
         self._recognition.limit(current_call())
         head = await anext(requests, None)
         if head is None:
-            raise GRPCError(Status.INVALID_ARGUMENT, "the snapshot has no first piece")
+            raise GRPCError(Status.INVALID_ARGUMENT, "the snapshot stream has no header chunk")
         message = self._decode(snapshot_from_proto, head)
         self._recognition.check(current_call(), message)
         consensus = self._consensus
         with consensus.snapshots.turn():
-            # One of an old term is refused, whatever is in it, and so is a part of it.
+            # A snapshot from a stale term is rejected whatever it contains, so stop reading it.
             wanted = partial(_is_current, consensus, message.term)
             data = await consensus.snapshots.take(head, requests, wanted)
             snapshot = replace(message.snapshot, data=data)
@@ -174,7 +174,9 @@ class RaftService(RaftConsensusBase):
         return append_response_to_proto(answer)
 
 
-_EXPOSED: Final = "Raft believes whoever has read what its nodes send each other, and a new node believes everybody"
+_EXPOSED: Final = (
+    "Raft accepts any peer that has seen the cluster ID, and a node that is waiting to join accepts any peer"
+)
 
 
 def _is_current(consensus: RaftConsensus, term: int) -> bool:
@@ -192,18 +194,26 @@ async def start_raft_server(
     interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
     task_status: TaskStatus[list[str]] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve other nodes, and ``services`` of your own, on ``address`` until cancelled.
+    """Run a gRPC server for a Raft node until cancelled.
 
-    With ``await task_group.start(start_raft_server, consensus, address)`` the start returns the targets that reach it.
-    ``config`` is that of the nodes' transports: the server takes messages as large as they send, and their pings.
-    ``settings`` say everything themselves; :class:`ConfigurationError` for both. With neither, the server agrees with
-    transports that have no config either. ``tls`` and ``interceptors`` are those of :class:`~orbit_net.server.Server`;
-    with ``TlsConfig(client_verification="required")`` nobody gets in who has no certificate. Where the consensus has a
-    ``security``, the server takes ``tls`` from there, and checks the secret of the other nodes.
+    ``await task_group.start(start_raft_server, consensus, address)`` returns the server's targets. If ``consensus`` has
+    ``security``, the server takes its TLS settings from there and verifies the peers' secret.
+
+    Args:
+        consensus: The node that receives the messages.
+        address: The address to listen on.
+        services: Further services to serve on the same port.
+        config: The configuration of the nodes' transports. The server accepts their message size and pings.
+        settings: Explicit server settings, instead of ``config``. With neither, the defaults match.
+        tls: TLS settings. Use ``client_verification="required"`` for mutual TLS.
+        interceptors: Server interceptors.
+
+    Raises:
+        ConfigurationError: Both ``config`` and ``settings`` are given.
     """
     if config is not None:
         if settings is not None:
-            raise ConfigurationError("give a config or settings, not both: ServerSettings.matching(config) makes some")
+            raise ConfigurationError("pass config or settings, not both; see ServerSettings.matching(config)")
         settings = ServerSettings.matching(config)
     security = consensus.recognition.security
     if security is not None and security.secret is not None and security.service not in services:

@@ -1,4 +1,4 @@
-"""Snapshots that come from other nodes: one at a time, and on the disk while they do."""
+"""Reception of Raft snapshots from the leader: one at a time, spooled to a temporary file."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.raft")
 
 _IN_MEMORY: Final = 1_048_576
-"""Bytes that need no file: most states are that small."""
+"""Snapshots up to this many bytes stay in memory."""
 _PIECE: Final = 262_144
 _SILENCE: Final = 10.0
-"""Seconds without a piece, after which the sender is taken for lost: another leader may have a snapshot to send."""
+"""Seconds without a chunk after which the transfer is aborted, so that another leader can send its snapshot."""
 
 
 class ReceivedState:
-    """The bytes of a snapshot: a file that has no name, in ``directory``, and is gone with this object or its process.
+    """Received snapshot data, in an anonymous temporary file in ``directory``.
 
-    Each iteration begins anew, in any thread.
+    It can be iterated repeatedly and from any thread.
     """
 
     def __init__(self, directory: Path | None) -> None:
@@ -42,16 +42,16 @@ class ReceivedState:
         self._file: SpooledTemporaryFile[bytes] = SpooledTemporaryFile(_IN_MEMORY, dir=place)  # noqa: SIM115
         self._lock = Lock()
         self.close = finalize(self, self._file.close)
-        """Give the room back; it is done by itself when nobody has the object any more."""
+        """Delete the file. This also happens when the object is garbage collected."""
 
     def write(self, piece: bytes) -> None:
-        """Add a piece; everything is written before anything is read. May block."""
+        """Append a chunk. All writes must precede the first read. May block."""
         self._file.write(piece)
         self.size += len(piece)
 
     def __iter__(self) -> Iterator[bytes]:
         for start in range(0, self.size, _PIECE):
-            with self._lock:  # the storage and the state machine read at the same time
+            with self._lock:  # the storage and the state machine read concurrently
                 self._file.seek(start)
                 piece = self._file.read(_PIECE)
             yield piece
@@ -61,7 +61,7 @@ class ReceivedState:
 
 
 class SnapshotIntake:
-    """Takes in snapshots of up to ``limit`` bytes; ``directory`` is where there is room for them."""
+    """Receives snapshots of up to ``limit`` bytes into temporary files in ``directory``."""
 
     def __init__(self, limit: int, directory: Path | None) -> None:
         self._limit = limit
@@ -70,9 +70,9 @@ class SnapshotIntake:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Keep others out meanwhile: they get RESOURCE_EXHAUSTED, and come again."""
+        """Reserve the intake. A concurrent transfer fails with RESOURCE_EXHAUSTED and is retried by its leader."""
         if self._busy:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, "another snapshot is being taken in")
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, "another snapshot is being received")
         self._busy = True
         try:
             yield
@@ -82,22 +82,22 @@ class SnapshotIntake:
     async def take(
         self, chunk: SnapshotChunkProto | None, chunks: AsyncIterator[SnapshotChunkProto], wanted: Callable[[], bool]
     ) -> ReceivedState:
-        """Return the state that begins with ``chunk``, or a part of it as soon as it is not ``wanted`` any more.
+        """Receive the snapshot that starts with ``chunk``. Stops early if ``wanted()`` becomes false.
 
-        Raises :class:`GRPCError` for one that is too large, or whose sender falls silent; nothing is left of it then.
+        Raises :class:`GRPCError`, and discards the data, if it is too large or the sender stalls.
         """
         state = ReceivedState(self._directory)
         try:
             while chunk is not None and wanted():
                 if state.size + len(chunk.data) > self._limit:
-                    text = f"a snapshot is above {self._limit} bytes (raft.max_snapshot)"
+                    text = f"the snapshot exceeds {self._limit} bytes (raft.max_snapshot)"
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
                 await to_thread.run_sync(state.write, chunk.data)
                 chunk = await _next(chunks)
         except OSError as error:
             state.close()
-            _log.warning("there is no room for a snapshot after %d bytes: %s", state.size, error)
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, "there is no room for the snapshot") from error
+            _log.warning("failed to write a received snapshot after %d bytes: %s", state.size, error)
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, "failed to write the snapshot to disk") from error
         except BaseException:
             state.close()
             raise
@@ -112,4 +112,6 @@ async def _next(chunks: AsyncIterator[SnapshotChunkProto]) -> SnapshotChunkProto
         with anyio.fail_after(_SILENCE):
             return await anext(chunks, None)
     except TimeoutError as error:
-        raise GRPCError(Status.DEADLINE_EXCEEDED, f"no piece of the snapshot came for {_SILENCE:g} s") from error
+        raise GRPCError(
+            Status.DEADLINE_EXCEEDED, f"timed out after {_SILENCE:g} s waiting for a snapshot chunk"
+        ) from error

@@ -1,4 +1,4 @@
-"""What users give: a state machine, and someone who wants to know who leads."""
+"""The interfaces that a Raft application implements: state machines and event handlers."""
 
 from __future__ import annotations
 
@@ -15,35 +15,34 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.raft")
 class StateMachine(Protocol):
-    """The state that is the same on every node, because each applies the same commands in the same order.
+    """The replicated state. Every node applies the same commands in the same order.
 
-    The methods run in the driver's task: they must not wait, and must depend on nothing but their arguments.
+    The methods run on the event loop, so they must not block. They must be deterministic.
     """
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply a committed command; what is returned, or raised, goes to who proposed it, and the log goes on.
+        """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
 
-        What is no Exception goes there as a :class:`RaftError`, and into the log of this process.
+        An exception that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
         """
         ...
 
     def snapshot(self) -> bytes:
-        """Return the whole state; a copy, for it is written in the background. What is raised is logged."""
+        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken."""
         ...
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state by a snapshot. What is raised stops the node: nobody knows what state is left."""
+        """Replace the whole state with a snapshot. If this raises, the node stops, because its state is unknown."""
         ...
 
 
 @set_module("orbit_net.raft")
 @runtime_checkable
 class IncrementalStateMachine(Protocol):
-    """A state machine whose state is too large to be copied, or replaced, while everything else stands still.
+    """A state machine that takes and restores snapshots in steps, for state too large to copy in one.
 
-    Between two steps of an iterator the node hears and answers the others. :class:`~orbit_net.raft.CopyOnWriteDict`
-    keeps the state of one moment while commands are applied. What is raised means what it means for a
-    :class:`StateMachine`.
+    The node processes messages between steps. :class:`~orbit_net.raft.CopyOnWriteDict` provides a consistent view while
+    commands are applied. Exceptions are handled as for a :class:`StateMachine`.
     """
 
     def apply(self, index: int, command: RaftCommand) -> Any:
@@ -51,13 +50,13 @@ class IncrementalStateMachine(Protocol):
         ...
 
     def snapshot_pieces(self) -> Iterator[bytes]:
-        """Return the state of this moment in pieces of about a megabyte; further commands are applied meanwhile."""
+        """Return the current state in chunks of about 1 MB. Commands continue to be applied during the iteration."""
         ...
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
-        """Replace the whole state, a little in each step; nothing is applied meanwhile.
+        """Replace the whole state, yielding between steps. No command is applied meanwhile.
 
-        The pieces are as long as the transport liked them, and have the same bytes in the same order.
+        The chunks have the snapshot's bytes in order, but not necessarily its original chunk boundaries.
         """
         ...
 
@@ -81,7 +80,7 @@ def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:
 
 
 class NoStateMachine:
-    """Remembers nothing: for a cluster that only wants a leader."""
+    """An empty state machine, for a cluster that needs only leader election."""
 
     def apply(self, index: int, command: RaftCommand) -> None:
         """Do nothing."""
@@ -96,16 +95,17 @@ class NoStateMachine:
 
 @set_module("orbit_net.raft")
 class RaftEventHandler:
-    """Told, in order, of what changes; override what matters. Exceptions are logged and go no further.
+    """Base class for callbacks on leader and term changes. Override the methods that you need.
 
-    The calls come from a task of their own, so they may wait; while one waits the next ones queue, 256 at the most.
+    Callbacks run in order on a separate task, so they may wait; up to 256 events queue meanwhile. Exceptions are logged
+    and otherwise ignored.
     """
 
     async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """A leader is known, this node or another."""
+        """Called when a leader becomes known, whether it is this node or another."""
 
     async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """``leader`` does not lead any more, or is not heard."""
+        """Called when ``leader`` has stepped down or is no longer in contact."""
 
     async def on_term_changed(self, term: int) -> None:
-        """A new term has begun."""
+        """Called when this node enters a new term."""

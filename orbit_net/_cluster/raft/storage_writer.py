@@ -1,4 +1,4 @@
-"""What a storage is asked to do, one thing after the other."""
+"""Ordered Raft storage writes, on a dedicated thread if the storage blocks."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
 
 class WriterThread:
-    """Does one job after the other, from :meth:`run` on.
+    """A thread that runs jobs in order while :meth:`run` is running.
 
-    :func:`anyio.to_thread.run_sync` looks for a thread each time, and gives the event loop four turns for it. Here a
-    job is one entry in a queue there, and one callback here: 80 to 100 µs of CPU less, beside an fsync of 100.
+    :func:`anyio.to_thread.run_sync` takes four event loop iterations per job. This takes one queue entry and one
+    callback, which saves about as much CPU as an fsync costs.
     """
 
     def __init__(self) -> None:
@@ -34,17 +34,17 @@ class WriterThread:
         self._closed = False
 
     def call(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """Call ``job()`` in the thread, and ``done`` with what it has raised in the event loop.
+        """Run ``job()`` on the thread, then call ``done`` on the event loop with its exception or None.
 
-        ``done`` has no task: it may note something and wake somebody, and must not raise.
+        ``done`` runs outside any task and must not raise.
         """
         self._jobs.put((job, done))
 
     async def run(self) -> None:
-        """Have the thread until cancelled. The job that it does then is waited for; the others are not begun."""
+        """Run the thread until cancelled. Cancellation waits for the current job and drops the queued ones."""
         ended = anyio.Event()
-        # A daemon: where the event loop has ended without a word, nobody would tell the thread, and the program could
-        # not end. What it writes then is as after a crash.
+        # A daemon thread, so that the program can exit if the event loop ends without cleanup. An interrupted write is
+        # then recovered as after a crash.
         Thread(target=self._work, args=(loop_caller(), ended.set), name="orbit_net writer", daemon=True).start()
         try:
             await anyio.sleep_forever()
@@ -58,15 +58,15 @@ class WriterThread:
         while (entry := self._jobs.get()) is not None and not self._closed:
             job, done = entry
             call_in_loop(done, raised_by(job))
-            del entry, job, done  # they may hold a snapshot, and the next job may be far
+            del entry, job, done  # do not keep a snapshot alive while idle
         call_in_loop(ended)
 
 
 class StorageWriter:
-    """Lets ``storage`` write in order, in a thread where it waits for a disk; then :meth:`run` has to run.
+    """Performs storage writes in order. A blocking storage is written on a thread, which requires :meth:`run`.
 
-    ``wrote`` is called after each write of the thread: :meth:`finish` has something to do, in the turn of the core.
-    After the first error nothing is written: nobody knows what is stored.
+    ``wrote`` is called after each write on the thread, so that the driver calls :meth:`finish`. After the first error
+    nothing more is written, because the stored state is unknown.
     """
 
     def __init__(self, storage: Storage, *, wrote: Callable[[], None]) -> None:
@@ -77,23 +77,23 @@ class StorageWriter:
         self._raised: deque[BaseException | None] = deque()
         self._failed = False
         self.run = self._thread.run
-        """Write until cancelled."""
+        """Run the writer thread until cancelled."""
 
     @property
     def blocking(self) -> bool:
-        """Whether :meth:`run` is what writes."""
+        """Whether writes happen on the thread."""
         return self._storage.blocking
 
     def submit(self, write: Callable[[], None], written: Callable[[], None]) -> None:
-        """Call ``write``, and ``written`` when it has returned: at once, unless the storage waits for a disk.
+        """Call ``write`` and then ``written``: immediately, or through the thread if the storage blocks.
 
-        Raises :class:`StorageError` for a write that fails at once.
+        Raises :class:`StorageError` if an immediate write fails.
         """
-        # An fsync takes milliseconds, in which the node has to hear and answer. One at a time: what a crash leaves is
-        # read by the order in which it was written.
+        # The node must keep processing messages during an fsync. Writes are serial because recovery relies on their
+        # order.
         if self._storage.blocking:
             self._waiting.append(written)
-            self._thread.call(partial(self._write, write), self._note)
+            self._thread.call(partial(self._write, write), self._on_written)
             return
         try:
             write()
@@ -105,20 +105,20 @@ class StorageWriter:
         written()
 
     def _write(self, write: Callable[[], None]) -> None:
-        """Write, in the thread, unless it is over for good: the write could rest on what is not there."""
+        """Run a write on the thread, unless an earlier one has failed."""
         if not self._failed:
             self._failed = True
             write()
             self._failed = False
 
-    def _note(self, raised: BaseException | None) -> None:
+    def _on_written(self, raised: BaseException | None) -> None:
         self._raised.append(raised)
         self._wrote()
 
     def finish(self) -> None:
-        """Call ``written`` for the writes that the thread has done. Raises the first :class:`StorageError`."""
+        """Call ``written`` for each completed write. Raises the first :class:`StorageError`."""
         while self._raised:
-            raised = self._raised[0]  # which stays there if it is an error: nothing behind it was written
+            raised = self._raised[0]  # an error stays in the queue: nothing after it was written
             if raised is not None:
                 raise as_storage_error(self._storage, raised)
             self._raised.popleft()
@@ -129,7 +129,7 @@ class StorageWriter:
 
 
 def as_storage_error(storage: Storage, error: BaseException) -> StorageError:
-    """Return what ``storage`` has raised as one kind: whatever it is, nobody knows what is stored."""
+    """Convert any exception of ``storage`` to a :class:`StorageError`."""
     reraise_fatal(error)
     if isinstance(error, StorageError):
         return error

@@ -1,4 +1,4 @@
-"""How messages get to other nodes."""
+"""The transport interface of Raft, and the receiver to which a transport delivers messages."""
 
 from __future__ import annotations
 
@@ -23,38 +23,38 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.raft")
 class Receiver(Protocol):
-    """Where a transport delivers; no call waits.
+    """The Raft node as its transport sees it. None of the methods block.
 
-    It may have a ``recognition`` (:class:`PeerAuthenticator`), which says how to meet the others.
+    An optional ``recognition`` attribute supplies the credentials for calls to peers.
     """
 
     def receive(self, message: Message) -> None:
-        """Take a message that came from another node."""
+        """Deliver a message from another node."""
         ...
 
     def unreachable(self, node: str) -> None:
-        """Take note that messages to a node, or a snapshot, were lost."""
+        """Report that messages or a snapshot for ``node`` were lost."""
         ...
 
     def snapshot_travels(self, node: str) -> None:
-        """Take note that the snapshot for a node is still on its way.
+        """Report that a snapshot is still being sent to ``node``.
 
-        After 20 election timeouts without this it is taken for lost, and sent again.
+        After 20 election timeouts without a report, the leader sends the snapshot again.
         """
         ...
 
 
 @set_module("orbit_net.raft")
 class RaftTransport(Protocol):
-    """Sends messages to nodes by their id; the names of nodes inside messages are ``str(NodeId)``.
+    """The interface that sends Raft messages to other nodes. Node names in messages are ``str(NodeId)``.
 
-    A transport never retries: Raft sends again what matters, and an old request is worse than none. It may have a
-    ``check_address(address)`` that raises :class:`~orbit_net.errors.ConfigurationError`; it is called before a member
-    is added with that address. So may it have a ``reaches(node_id)``, which tells whether it knows an address.
+    A transport never retries, because Raft resends what still matters. Two methods are optional:
+    ``check_address(address)`` raises :class:`~orbit_net.errors.ConfigurationError` for an invalid address before a
+    member is added, and ``reaches(node_id)`` returns whether a node's address is known.
     """
 
     async def run(self, receiver: Receiver, *, task_status: TaskStatus[None]) -> None:
-        """Deliver to ``receiver`` until cancelled."""
+        """Call ``task_status.started()``, then deliver incoming messages to ``receiver`` until cancelled."""
         ...
 
     def send(self, message: Message) -> None:
@@ -62,19 +62,19 @@ class RaftTransport(Protocol):
         ...
 
     def update_node_address(self, node_id: NodeId, address: str) -> object:
-        """Reach a node at this address from now on; done at the return, whose value does not matter."""
+        """Set a node's address, with immediate effect. The return value is ignored."""
         ...
 
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        """Ask one node for its vote and wait for the answer; raises an :class:`OrbitError` when there is none."""
+        """Send a vote request and return the response. Raises an :class:`OrbitError` on failure."""
         ...
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        """Hand entries to one node and wait for the answer; raises an :class:`OrbitError` when there is none."""
+        """Send an AppendEntries request and return the response. Raises an :class:`OrbitError` on failure."""
         ...
 
     async def broadcast_heartbeat(
         self, nodes: Iterable[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
-        """Send the same to several nodes at the same time; return the answers of those that answered."""
+        """Send one request to several nodes concurrently, and return the responses that arrive."""
         ...

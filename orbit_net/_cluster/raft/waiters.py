@@ -1,4 +1,4 @@
-"""Those who wait for a proposal to be applied or for a read to be confirmed."""
+"""Futures for Raft callers that wait for a proposal to be applied, a read to be confirmed, or a condition."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """A proposal that is committed and applied: where it stands in the log, and what the state machine returned."""
+    """The outcome of an applied proposal: its log index and the state machine's return value."""
 
     index: int
     result: Any
 
 
 class Waiter:
-    """One result, that one task waits for; ``done`` is whether there is one, or an error.
+    """A future for one task. ``done`` is true once it has a result or an error.
 
-    ``context`` is that of the proposer, for observers on other nodes.
+    ``context`` is the proposer's trace context.
     """
 
     __slots__ = ("_error", "_event", "context", "done", "index", "result", "term")
@@ -44,32 +44,34 @@ class Waiter:
         self._event = anyio.Event()
 
     def succeed(self, result: Any) -> None:
-        """Give the result."""
+        """Set the result."""
         self.result = result
         self.done = True
         self._event.set()
 
     def fail(self, error: BaseException) -> None:
-        """Give an error."""
+        """Set an error."""
         self._error = error
         self.done = True
         self._event.set()
 
     def expire(self) -> None:
-        """Have the task go on without either: its time is up."""
+        """Wake the task without a result, because its deadline has passed."""
         self._event.set()
 
     async def wait(self) -> Any:
-        """Return the result or raise the error, once: kept, the error and this frame would hold each other."""
+        """Wait, then return the result or raise the error."""
         await self.settle()
         return self.take()
 
     async def settle(self) -> None:
-        """Wait until there is a result or an error, or the time is up."""
+        """Wait for a result, an error or the deadline."""
         await self._event.wait()
 
     def take(self) -> Any:
-        """Do what :meth:`wait` does once it is settled."""
+        """Return the result or raise the error. The error is released, to avoid a reference cycle with its
+        traceback.
+        """
         error, self._error = self._error, None
         if error is None:
             return self.result
@@ -80,52 +82,51 @@ class Waiter:
 
 
 class Waiters:
-    """All of one node, by the index of their entry or the token of their read."""
+    """The waiters of one node, by log index or read token."""
 
     def __init__(self) -> None:
         self.entries: dict[int, Waiter] = {}
-        """Those who wait for an entry, by its index."""
+        """The waiters of proposals, by log index."""
         self._reads: dict[int, Waiter] = {}
         self._confirmed: list[tuple[int, int, Waiter]] = []
         self._tokens = 0
         self.term = 0
-        """That of the last entry that was applied."""
+        """The term of the last applied entry."""
 
     def __len__(self) -> int:
         return len(self.entries) + len(self._reads) + len(self._confirmed)
 
     def expect(self, waiter: Waiter, index: int, term: int) -> None:
-        """Let ``waiter`` wait until the entry is applied.
+        """Register ``waiter`` for the entry at ``index`` and ``term``.
 
-        One that waited for the same index belongs to an earlier term: its entry is gone for good.
+        An existing waiter for that index is from an earlier term, so its entry has been overwritten.
         """
         waiter.index, waiter.term = index, term
         former = self.entries.pop(index, None)
         if former is not None:
-            former.fail(ProposalDropped("another leader's entry took the place of this one"))
+            former.fail(ProposalDropped("the entry was overwritten by another leader"))
         self.entries[index] = waiter
 
     def forget(self, waiter: Waiter) -> None:
-        """Take out one that waits no more."""
+        """Unregister a waiter."""
         if self.entries.get(waiter.index) is waiter:
             del self.entries[waiter.index]
 
     def expect_read(self, waiter: Waiter) -> int:
-        """Let ``waiter`` wait for a read; return its token."""
+        """Register ``waiter`` for a read, and return its token."""
         self._tokens += 1
         self._reads[self._tokens] = waiter
         return self._tokens
 
     def forget_read(self, token: int) -> None:
-        """Take out a read that was refused."""
+        """Unregister a rejected read."""
         self._reads.pop(token, None)
 
     def reached(self, index: int, term: int) -> None:
-        """An entry of ``term`` is committed at ``index``: later entries of earlier terms are gone for good.
+        """Fail the proposals of earlier terms beyond ``index``, now that an entry of ``term`` is committed there.
 
-        Terms never fall along a log, and every leader to come has the committed entry (§5.4.3), so none of them has
-        such an entry behind it. Without this a proposer whose leader was followed by one with a shorter log would wait
-        until its time is up.
+        Terms never decrease along a log and every future leader has that entry (§5.4.3), so those proposals can never
+        commit. Otherwise they would wait until their timeout.
         """
         if term <= self.term:
             return
@@ -133,7 +134,7 @@ class Waiters:
         for place, waiter in list(self.entries.items()):
             if place > index and waiter.term < term:
                 del self.entries[place]
-                waiter.fail(ProposalDropped("the leader of a later term does not have this entry"))
+                waiter.fail(ProposalDropped("the entry was discarded by the leader of a later term"))
 
     def done(self, entry: Entry, result: Any) -> None:
         """Give the proposer of an applied entry its result."""
@@ -143,15 +144,11 @@ class Waiters:
         if waiter.term == entry.term:
             waiter.succeed(result)
         else:
-            #     S1, leader of term 2, appends our entry at 7 and is cut off
-            #     S2 leads term 3, appends another at 7 and commits it; S1 is back, and takes it over
-            #
-            # Two entries of one index and one term are the same (§5.3); of two terms
-            # they are not, and ours is gone for good.
-            waiter.fail(ProposalDropped("another leader's entry took the place of this one"))
+            # A different term at this index means that another leader has overwritten the proposal (§5.3).
+            waiter.fail(ProposalDropped("the entry was overwritten by another leader"))
 
     def failed(self, entry: Entry, error: Exception) -> bool:
-        """Give the proposer what the state machine raised; return whether there was one."""
+        """Pass the state machine's exception to the proposer, and return whether one was waiting."""
         waiter = self.entries.get(entry.index)
         if waiter is None or waiter.term != entry.term:
             self.done(entry, None)
@@ -161,32 +158,33 @@ class Waiters:
         return True
 
     def skip_to(self, index: int, term: int) -> None:
-        """A snapshot came in place of these entries: nobody can tell which they were."""
+        """Fail the proposals that a received snapshot covers, since it does not show whether they were committed."""
         for place in [place for place in self.entries if place <= index]:
-            self.entries.pop(place).fail(OutcomeUnknown("a snapshot took the place of the entry"))
+            self.entries.pop(place).fail(
+                OutcomeUnknown("the entry was replaced by a snapshot and may or may not be applied")
+            )
         self.reached(index, term)
 
     def read_confirmed(self, read: ReadState, leader: str | None) -> None:
-        """Let a read go on to wait for its index, or fail it."""
+        """Make a confirmed read wait until its index is applied, or fail it if leadership was lost."""
         waiter = self._reads.pop(read.token, None)
         if waiter is None:
             return
         if read.index is None:
-            # Somebody else may have committed since: only a leader can say how far a read has to see.
+            # Another leader may have committed since, so this node's commit index is not reliable.
             waiter.fail(NotLeader(leader))
         else:
-            # That the leader led at the time of the question is certain now. What was committed by then may still be on
-            # its way to the state machine here.
+            # Leadership at the time of the read is confirmed, but the state machine may still lag.
             heapq.heappush(self._confirmed, (read.index, read.token, waiter))
 
     def applied(self, index: int) -> None:
-        """Answer the reads up to this index."""
+        """Complete the reads whose index is at most ``index``."""
         while self._confirmed and self._confirmed[0][0] <= index:
             wanted, _, waiter = heapq.heappop(self._confirmed)
             waiter.succeed(wanted)
 
     def fail_all(self, error: BaseException) -> None:
-        """The node has stopped."""
+        """Fail all waiters with ``error``."""
         for waiter in (*self.entries.values(), *self._reads.values(), *(w for _, _, w in self._confirmed)):
             waiter.fail(error)
         self.entries.clear()
@@ -195,13 +193,13 @@ class Waiters:
 
 
 class Conditions:
-    """Those who wait for something to become true; checked after each turn of the driver."""
+    """Tasks that wait for a predicate, which is checked after each driver turn."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Callable[[], bool], Waiter]] = []
 
     def check(self, failure: Exception | None) -> None:
-        """Wake those whose condition holds, or all with ``failure``."""
+        """Wake the tasks whose predicate holds, or fail all of them with ``failure``."""
         for condition, waiter in self.waiting:
             if failure is not None:
                 waiter.fail(failure)
@@ -219,6 +217,6 @@ class Conditions:
             with anyio.fail_after(timeout):
                 await waiter.wait()
         except TimeoutError as error:
-            raise OutcomeUnknown(f"it did not come about in {timeout:g} s") from error
+            raise OutcomeUnknown(f"timed out after {timeout:g} s waiting for the Raft cluster") from error
         finally:
             self.waiting = [pair for pair in self.waiting if pair[1] is not waiter]

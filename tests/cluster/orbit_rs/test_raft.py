@@ -42,7 +42,7 @@ async def test_two_of_ours_and_one_of_theirs_make_progress(version, caplog):
         await leader.kv.put("k", 1)
         assert await leader.kv.get("k") == 1
         await until(lambda: leader.consensus.logless == {"default:x"})
-        said = [r.message for r in caplog.records if r.levelname == "WARNING" and "keep no log" in r.message]
+        said = [r.message for r in caplog.records if r.levelname == "WARNING" and "persist no log" in r.message]
         assert any("Of default:a, default:b, 2 have to be up" in text for text in said), said
         await until(lambda: '{"Put":{"key":"k","value":1}}' in peer.consensus.commands)
 
@@ -63,7 +63,7 @@ async def test_without_a_majority_that_keeps_a_log_nothing_is_committed(theirs, 
         assert node.store.values == {}
         [record] = [r for r in caplog.records if getattr(r, "members_without_log", None) == sorted(names)]
         assert record.levelname == "WARNING"
-        assert "no leader is elected and nothing is committed" in record.message
+        assert "no leader can be elected" in record.message
         assert "RaftConfig.trusted" in record.message
 
 
@@ -116,10 +116,10 @@ async def test_proposal_is_dropped_while_a_node_of_theirs_leads(caplog):
         node = await cluster.start("a", "axy")
         async with Channel(node.address) as channel:
             await RaftConsensusStub(channel).append_entries(AppendEntriesRequestProto(term=5, leader_id="(default:x)"))
-        with pytest.raises(ProposalDropped, match="default:x, which leads, keeps no log"):
+        with pytest.raises(ProposalDropped, match="leader default:x"):
             await node.kv.put("k", 1)
         assert node.consensus.logless == {"default:x"}
-        assert "these members keep no log: default:x" in caplog.text
+        assert "persist no log: default:x" in caplog.text
 
 
 async def test_transport_with_only_the_three_calls_is_rejected():

@@ -89,7 +89,7 @@ async def test_a_heartbeat_that_reaches_nobody(caplog):
         for _ in range(3):
             assert await transport.broadcast_heartbeat(NODES, HEARTBEAT) == []
         assert await transport.broadcast_heartbeat([], HEARTBEAT) == []
-    assert [record.levelname for record in caplog.records if "reached nobody" in record.getMessage()] == ["WARNING"]
+    assert [record.levelname for record in caplog.records if "heartbeat failed" in record.getMessage()] == ["WARNING"]
 
 
 async def test_connections_are_kept_while_it_runs():

@@ -149,7 +149,7 @@ async def test_members_come_and_go():
         await leader.consensus.add_node(NodeId("d"), joiner.address, learner=True)
         assert "default:d" in leader.consensus.status().membership.learners
         await leader.consensus.propose(NodeJoin(NodeId("d"), joiner.address))
-        with pytest.raises(ProposalDropped, match="vote already"):
+        with pytest.raises(ProposalDropped, match="already a voter"):
             await leader.consensus.add_node(NodeId("d"), joiner.address)
         with pytest.raises(ProposalDropped, match="not a member"):
             await leader.consensus.remove_node(NodeId("z"))
@@ -273,14 +273,14 @@ async def test_wrong_uses_are_told():
     with pytest.raises(ConfigurationError, match="not among"):
         RaftConsensus(node, [NodeId("b")])
     consensus = RaftConsensus(node, [node])
-    with pytest.raises(ConfigurationError, match="start needs"):
+    with pytest.raises(ConfigurationError, match="async with"):
         await consensus.start(GrpcRaftTransport(node, {}))
     with pytest.raises(ConfigurationError, match="was not started"):
         await consensus.propose(HeartBeat())
     assert (consensus.is_leader(), consensus.get_leader()) == (False, None)
     async with consensus:
         await consensus.start(GrpcRaftTransport(node, {}))
-        with pytest.raises(ConfigurationError, match="started once"):
+        with pytest.raises(ConfigurationError, match="only once"):
             await consensus.start(GrpcRaftTransport(node, {}))
     for settings in (
         {"tick": 0.2},

@@ -597,7 +597,7 @@ def test_changes_come_one_at_a_time_and_after_an_entry_of_the_term():
         core.tick()
     fresh.nodes["a"].collect()
     core.step(VoteResponse(1, "b", "a", True))
-    with pytest.raises(ProposalDropped, match="nothing of this term"):
+    with pytest.raises(ProposalDropped, match="in its term"):
         core.propose_membership(Membership.of("ab"))
     with pytest.raises(ConfigurationError, match="learner and voter"):
         Membership.of("a", "a")
@@ -608,7 +608,7 @@ def test_senseless_members_are_refused():
     core = Net(3)
     leader = core.elect("a")
     for target in (Membership.of(""), Membership(frozenset("a"), outgoing=frozenset("b"))):
-        with pytest.raises(ProposalDropped, match="need a voter"):
+        with pytest.raises(ProposalDropped, match="have a voter"):
             leader.propose_membership(target)
 
 
@@ -979,7 +979,7 @@ def test_a_lease_ages_while_its_holder_stands_still():
 
 def test_leases_need_check_quorum():
     """Thesis §6.4.1: without it nobody respects the lease."""
-    with pytest.raises(ConfigurationError, match="lease_reads needs check_quorum"):
+    with pytest.raises(ConfigurationError, match="lease_reads.*check_quorum"):
         CoreConfig(lease_reads=True, check_quorum=False)
 
 
@@ -1116,7 +1116,7 @@ def test_proposals_are_refused_instead_of_queued():
     core = net.elect("a")
     net.isolate("a")
     core.propose(b"123456")
-    for command, text in ((b"12345", "wait to be committed"), (b"1234567", "7 bytes"), (b"", "0 bytes")):
+    for command, text in ((b"12345", "uncommitted"), (b"1234567", "7 bytes"), (b"", "0 bytes")):
         with pytest.raises(ProposalDropped, match=text):
             core.propose(command)
     net.heal()
@@ -1145,13 +1145,13 @@ def test_a_broken_invariant_is_an_error_and_not_a_guess():
     """The log refuses what must never happen."""
     node = alone()
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1), leader_commit=2))
-    with pytest.raises(InternalError, match="committed entry"):
+    with pytest.raises(InternalError, match="commit index"):
         node.core.log._truncate(2)
     with pytest.raises(InternalError, match="the log ends at 2"):
         node.core.log.commit_to(3)
     with pytest.raises(InternalError, match="applied is 2"):
         node.core.compact(Snapshot(3, 1), keep=0)
-    with pytest.raises(InternalError, match="without a gap"):
+    with pytest.raises(InternalError, match="gap"):
         RaftLog(Snapshot(3, 1), log(1, 1))
     RaftCore("a", RaftLog(Snapshot()), HardState(), random=Random(1))
 

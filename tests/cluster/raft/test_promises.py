@@ -160,7 +160,7 @@ def test_leadership_is_not_handed_to_a_member_without_a_log():
     """It would never send an entry."""
     a = led()
     step(a, yes("x", 1, keeps_log=False))
-    with pytest.raises(ProposalDropped, match="keeps a log"):
+    with pytest.raises(ProposalDropped, match="a (durable )?log"):
         a.core.transfer_leadership("x")
 
 
@@ -222,7 +222,7 @@ def test_a_leader_without_a_log_is_not_where_callers_are_sent():
     a = node()
     step(a, VoteRequest(1, "x", "a", 0, 0, keeps_log=False))
     step(a, AppendEntriesRequest(1, "x", "a", 0, 0))
-    with pytest.raises(ProposalDropped, match="x, which leads, keeps no log"):
+    with pytest.raises(ProposalDropped, match="leader x"):
         a.core.propose(b"1")
 
 
@@ -303,5 +303,5 @@ def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log
 def test_heartbeat_of_a_leader_without_a_log_marks_it():
     core = Net(3)["a"]
     core.step(AppendEntriesRequest(5, "b", "a", 0, 0, keeps_log=False))
-    with pytest.raises(ProposalDropped, match="b, which leads, keeps no log"):
+    with pytest.raises(ProposalDropped, match="leader b"):
         core.propose(b"1")

@@ -144,7 +144,7 @@ NODES = ["default:a", "default:b"]
 async def test_members_that_no_cluster_can_have(members):
     """Whoever says them is told, though he has the log; the node that was told them goes on."""
     data = json.dumps(members).encode()
-    with pytest.raises(DecodeError, match="is not a membership"):
+    with pytest.raises(DecodeError, match="invalid membership"):
         decode_membership(data)
     async with running("a") as cluster:
         node = await cluster.leader()
@@ -177,7 +177,7 @@ async def test_what_is_no_json(data):
 )
 async def test_commands_of_the_wrong_types(command):
     """A state machine gets names that are text."""
-    with pytest.raises(DecodeError, match="is not text"):
+    with pytest.raises(DecodeError, match="expected a string"):
         decode_command(json.dumps(command).encode())
 
 
@@ -277,8 +277,8 @@ async def test_one_security_for_a_node():
         with pytest.raises(ConfigurationError, match="security is 5"):
             make(node, {}, security=5)
     for ours, theirs, text in (
-        (None, {"security": security}, "another security than its RaftConsensus"),
-        (ClusterSecurity(), {"security": security}, "another security than its RaftConsensus"),
+        (None, {"security": security}, "differ in security"),
+        (ClusterSecurity(), {"security": security}, "differ in security"),
         (security, {"tls": TlsConfig()}, "not both"),
     ):
         async with RaftConsensus(node, [node], security=ours) as consensus:
@@ -286,7 +286,7 @@ async def test_one_security_for_a_node():
                 await consensus.start(GrpcRaftTransport(node, {}, **theirs))
     async with RaftConsensus(node, [node], security=security) as consensus:
         async with GrpcRaftTransport(node, {}) as transport:
-            with pytest.raises(ConfigurationError, match="has connections already"):
+            with pytest.raises(ConfigurationError, match="already open"):
                 await consensus.start(transport)
         with pytest.raises(ConfigurationError, match="the place for tls"):
             await start_raft_server(consensus, "127.0.0.1:0", tls=TlsConfig())
@@ -316,7 +316,7 @@ async def test_what_is_open_is_said(security, caplog):
     consensus = RaftConsensus(NodeId("a"), [NodeId("a")], security=security)
     async with Server([RaftService(consensus)]) as server:
         await server.listen("0.0.0.0:0")
-    assert ("a new node believes everybody" in caplog.text) is (security is None)
+    assert ("accepts any peer" in caplog.text) is (security is None)
 
 
 def test_nobody_is_a_membership():

@@ -137,7 +137,7 @@ def test_one_term_has_one_entry_for_a_place(commit):
     forged = Entry(1, 2, b"money for me")
     assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (forged, Entry(2, 4, b"4")))) == []
     assert (node.core.log.entry(2).command, node.core.log.last_index) == (b"2", 3)
-    assert "one of the two logs is made up" in node.core.refusals.last
+    assert "same index and term" in node.core.refusals.last
     joined = replace(node.core.log.entry(2), membership=Membership.of("m"))
     assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (joined,))) == []
     assert node.core.refusals.count == 2

@@ -180,7 +180,7 @@ def test_a_damaged_log_can_be_replaced(tmp_path, caplog):
         assert (stored.hard_state, stored.snapshot, stored.entries) == (HardState(newcomer=True), Snapshot(), ())
         assert not stored.empty  # or it would be given the first members, and might found a second cluster with others
         assert "checkpoint-000000000001 is damaged at byte 0 of" in caplog.messages[-1]
-        assert f"its old files are {tmp_path}/damaged-{number}-*" in caplog.messages[-1]
+        assert f"{tmp_path}/damaged-{number}-*" in caplog.messages[-1]
         assert (tmp_path / f"damaged-{number}-log-000000000001").stat().st_size
         storage.close()
         storage = DurableStorage(tmp_path)

@@ -1,4 +1,13 @@
-"""The core of Raft: a pure state machine. Messages and the time go in, a :class:`Ready` comes out."""
+"""The Raft algorithm as a sans-IO state machine: messages and ticks go in, a :class:`Ready` comes out.
+
+``raft``, ``log``, ``tracker``, ``quorum``, ``membership`` and ``read_only`` implement the paper and Ongaro's thesis.
+Four modules add to them:
+
+- ``cluster_id`` lets nodes recognise members of their own cluster.
+- ``eligibility`` keeps nodes without a durable or complete log out of quorums.
+- ``bootstrap`` keeps nodes that have lost their disks from founding a second cluster.
+- ``rejected_messages`` drops messages that no correct node can have sent.
+"""
 
 from orbit_net._cluster.raft.core.config import CoreConfig
 from orbit_net._cluster.raft.core.membership import Membership

@@ -1,4 +1,4 @@
-"""By what the nodes of a cluster know each other."""
+"""The cluster ID, by which Raft nodes recognise members of their own cluster."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ _ADOPTED: Final = 2**63
 
 
 class ClusterId:
-    """The random number of the cluster: it stands in the log, so whoever has that knows it, and nobody else does.
+    """The cluster ID: a random number that the first leader stores in the membership entry.
 
-    Names do not tell: C was away while D joined and became the leader. It has never heard of D, and must follow it.
+    A peer presents it to show that it has this cluster's log. Names are not enough: if D joins and becomes the leader
+    while C is down, C does not know D but must follow it.
 
-    A node whose ``log`` has no number yet, or one that was never committed, may be given another by somebody whom it
-    does not know. That is a ``claim``: it asks the others about it when it stands for election, and they say whether it
-    is right. So nobody is told the number who does not know it.
+    A node whose log has no committed ID may be shown a different one by an unknown peer. It keeps that as ``claim`` and
+    includes it in its vote requests, and the other members confirm it if it is right. So the ID is never revealed to a
+    node that does not already have it.
     """
 
     __slots__ = ("_confirmed", "_log", "_random", "claim")
@@ -36,11 +37,11 @@ class ClusterId:
 
     @property
     def number(self) -> int:
-        """The number in the log; 0 for none."""
+        """The cluster ID in the log, or 0 if there is none."""
         return self._log.membership.cluster
 
     def sign(self, membership: Membership) -> Membership:
-        """Return a membership with the number, for the leader's log; the first leader makes one up."""
+        """Return ``membership`` with the cluster ID set. The first leader generates the ID."""
         return replace(membership, cluster=self.number or self._generate())
 
     def _generate(self) -> int:
@@ -70,20 +71,20 @@ class ClusterId:
         return min(self.number, number) > _ADOPTED
 
     def includes(self, number: int) -> bool:
-        """Whether that is the number of this cluster."""
+        """Return whether ``number`` is this cluster's ID."""
         return number != 0 and number in (self.number, self._confirmed)
 
     def recognizes(self, number: int) -> bool:
-        """Do the same for somebody who gives a number to be known by it: a wrong one is his claim."""
+        """Return whether a peer presents this cluster's ID. Any other ID is recorded as ``claim``."""
         if self.includes(number):
             return True
         self.claim = number or self.claim
         return False
 
     def confirm(self, claim: int) -> None:
-        """Take note of a claim that another member calls right."""
+        """Accept the recorded claim, which another member has confirmed."""
         if claim == self.claim:
             self._confirmed = claim
 
     def __repr__(self) -> str:
-        return f"<Kinship {'known' if self.number else 'unknown'}>"
+        return f"<ClusterId {'known' if self.number else 'unknown'}>"

@@ -1,4 +1,4 @@
-"""The settings of the core, in ticks and bytes."""
+"""Configuration of the Raft core, in ticks and bytes."""
 
 from __future__ import annotations
 
@@ -12,20 +12,23 @@ from orbit_net.errors import ConfigurationError
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
-    """Times in ticks, sizes in bytes.
+    """Parameters of the Raft algorithm. Times are in ticks and sizes in bytes.
 
-    A follower that hears no leader for ``election_ticks`` and a random part of ``election_spread`` stands for
-    election; 15 and 15, and a heartbeat every 5, are the 150–300 ms and 50 ms of the paper (§9.3) at 10 ms a tick.
-    ``max_entries`` and ``max_bytes`` bound one append: small enough that a heartbeat does not wait behind it.
-    ``max_inflight`` appends to a member may be unanswered, which hides the round trip. ``max_uncommitted`` is how much
-    the leader accepts before it is committed: beyond it proposals are refused instead of queued.
+    At 10 ms per tick, the defaults give the paper's 150–300 ms election timeout and 50 ms heartbeat (§9.3).
 
-    ``pre_vote`` (thesis §9.6) keeps a node that was cut off from raising the term; ``check_quorum`` (§6.2) makes a
-    leader that was cut off step down. ``lease_reads`` answers reads from the leader's lease without a round of
-    heartbeats (§6.4.1); it needs ``check_quorum`` and clocks that tick at nearly the same rate, so it is off.
-
-    ``trusted`` names the members of another kind whose word counts as a promise all the same: that they keep their log
-    and their votes over a crash.
+    Args:
+        election_ticks: Minimum time without a leader before a follower starts an election.
+        election_spread: Range of the random time added to ``election_ticks``.
+        heartbeat_ticks: Time between heartbeats.
+        max_entries: Maximum entries in one AppendEntries request.
+        max_bytes: Maximum command bytes in one request, and the maximum size of a command.
+        max_inflight: Maximum unacknowledged requests per follower.
+        max_uncommitted: Maximum uncommitted command bytes on the leader. Further proposals are rejected.
+        pre_vote: Use pre-vote (thesis §9.6), so that a partitioned node does not raise the term.
+        check_quorum: Make a leader step down when it loses contact with a majority (thesis §6.2).
+        lease_reads: Serve reads from the leader lease, without a heartbeat round (thesis §6.4.1). Requires
+            ``check_quorum`` and clocks that run at nearly the same rate.
+        trusted: Names of Orbit-RS members that persist their log and votes, and so count towards a quorum.
     """
 
     election_ticks: int = 15
@@ -48,4 +51,4 @@ class CoreConfig:
                 f"election_ticks is {self.election_ticks!r}; it must be above heartbeat_ticks, {self.heartbeat_ticks!r}"
             )
         if self.lease_reads and not self.check_quorum:
-            raise ConfigurationError("lease_reads needs check_quorum: without it nobody respects the lease")
+            raise ConfigurationError("lease_reads requires check_quorum, which makes followers respect the lease")

@@ -1,4 +1,4 @@
-"""Whose word counts: a vote and an acknowledgement are promises, and only a node that keeps a log can give them."""
+"""Quorum eligibility: excludes members that persist no log, or that started empty and have not caught up."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ if TYPE_CHECKING:
 
 
 class QuorumEligibility:
-    """Tells promises from mere answers, and remembers who gives none.
+    """Tracks the members whose votes and acknowledgements do not count towards a quorum.
 
-    A majority proves something because each of its members keeps what it said: the entry (§5.3), and the one vote of a
-    term (§5.2). Two kinds of members do not:
+    Raft's safety relies on each member durably keeping the entries it acknowledged (§5.3) and its one vote per term
+    (§5.2). Two kinds of member do not:
 
-    - A node of Orbit-RS says yes to every entry, stores none, and votes twice in a term. Each message of a node that
-      keeps its log says so by ``keeps_log``; one that does not counts only if its sender is among ``trusted``. In every
-      majority the others are voters that never answer.
-    - A *newcomer* has a log that began empty, where the cluster may be older: it has lost its disk, and with it entries
-      that were committed because it had them, or it is started for the first time. It says so itself, votes for nobody
-      who has a log, and its word does not count until the leader admits it: see :meth:`RaftCore._admits`.
+    - A *logless* member. Orbit-RS acknowledges every entry, stores none, and may vote twice in a term. A message
+      without ``keeps_log`` counts only if its sender is in ``trusted``. Otherwise the sender is treated as a voter that
+      never responds.
+    - A *newcomer*: a member that started with an empty log, so it is either new or has lost its disk, and with it
+      entries that it helped to commit. It flags itself, and counts only after the leader has admitted it
+      (:meth:`ProgressTracker.admit_newcomers`).
     """
 
     __slots__ = ("_trusted", "logless", "newcomers")
@@ -38,46 +38,46 @@ class QuorumEligibility:
     def __init__(self, trusted: Set[str]) -> None:
         self._trusted = trusted
         self.logless: frozenset[str] = frozenset()
-        """Those whose last answer, or candidacy, promised nothing."""
+        """Members whose last response or vote request lacked ``keeps_log``."""
         self.newcomers: frozenset[str] = frozenset()
-        """Those who have said that they are, and are not admitted."""
+        """Members that have flagged themselves as newcomers and are not admitted yet."""
 
     @property
     def discounted(self) -> frozenset[str]:
-        """Both: those whose word does not count."""
+        """All members that do not count towards a quorum."""
         return self.logless | self.newcomers
 
     def update(self, member: str, *, newcomer: bool) -> None:
-        """Take note of whether a member is a newcomer whose word does not count."""
+        """Record whether a member is a newcomer that is not admitted yet."""
         if newcomer is not (member in self.newcomers):
             self.newcomers = self.newcomers | {member} if newcomer else self.newcomers - {member}
 
     def counts(self, message: VoteRequest | VoteResponse | AppendEntriesRequest | AppendEntriesResponse) -> bool:
-        """Return whether its sender keeps what it says, and take note of that."""
+        """Return whether the sender of ``message`` persists its log, and record that."""
         sender = message.sender
         keeps = message.keeps_log or sender in self._trusted
-        # Written only when it changes: who looks at it after each turn compares the object.
+        # Replace the set only on a change: the driver detects changes by identity.
         if keeps is (sender in self.logless):
             self.logless = self.logless - {sender} if keeps else self.logless | {sender}
         return keeps
 
     def weigh(self, votes: Mapping[str, bool], voters: Set[str]) -> Mapping[str, bool]:
-        """Return the votes that count: the yes of a newcomer does only if all ``voters`` say yes.
+        """Return the votes that count. A newcomer's vote counts only if all ``voters`` grant theirs.
 
-        When everybody agrees, nobody knows better: what all of a majority have forgotten is lost.
+        A unanimous vote is safe to accept, because no member has a better log.
         """
         if not self.newcomers or all(votes.get(voter) for voter in voters):
             return votes
         return {voter: granted for voter, granted in votes.items() if not granted or voter not in self.newcomers}
 
     def possible(self, membership: Membership) -> bool:
-        """Whether there can be a majority at all."""
+        """Return whether the members that persist a log can form a majority."""
         return not self.logless or quorum.majority_active(membership, membership.members - self.logless)
 
     def require(self, membership: Membership, leader: str | None) -> None:
-        """Raise :class:`ProposalDropped`, with the names, where nothing can be committed for want of logs."""
+        """Raise :class:`ProposalDropped` if logless members make it impossible to commit."""
         if not self.possible(membership):
             names = ", ".join(sorted(self.logless & membership.members))
-            raise ProposalDropped(f"no majority of the members keeps a log; these keep none: {names}")
+            raise ProposalDropped(f"no majority of the members persists a log; members without one: {names}")
         if leader in self.logless:
-            raise ProposalDropped(f"{leader}, which leads, keeps no log")
+            raise ProposalDropped(f"the leader {leader} persists no log")

@@ -1,4 +1,4 @@
-"""The log in memory: the entries after a snapshot, which of them are durable, committed, applied."""
+"""The in-memory Raft log, with its stable, commit and applied indexes, and the follower's log matching rules."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
 
 
 def match_entries(log: RaftLog, request: AppendEntriesRequest) -> dict[str, Any] | None:
-    """Take over the entries, if what is before them agrees; return what the answer says.
+    """Append a leader's entries if the previous entry matches (§5.3), and return the fields of the response.
 
-    Returns None, and changes nothing, where an entry cannot be of the same cluster as the one that is here.
+    Returns None and changes nothing if an entry violates the Log Matching property.
     """
     prev, entries = request.prev_log_index, request.entries
     if entries and prev < log.last_index and log.contradicts(entries):
         return None
     if prev < log.commit:
-        # What is committed agrees (§5.4.3), and may be compacted: go on from there.
+        # Committed entries always match (§5.4.3) and may be compacted, so skip them.
         entries, prev = entries[log.commit - prev :], log.commit
     elif log.term(prev) != request.prev_log_term:
         hint = log.conflict(prev, request.prev_log_term)
@@ -36,10 +36,10 @@ def match_entries(log: RaftLog, request: AppendEntriesRequest) -> dict[str, Any]
 
 
 def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:
-    """Take over the snapshot, if it is ahead; return what the answer says."""
+    """Install a leader's snapshot if it is ahead of the commit index, and return the fields of the response."""
     if snapshot.index > log.commit:
         if log.term(snapshot.index) == snapshot.term:
-            log.commit_to(snapshot.index)  # §7: retain what is there already
+            log.commit_to(snapshot.index)  # §7: retain the entries that follow
         else:
             log.restore(snapshot)
     return {"success": True, "last_log_index": log.last_index, "match": log.commit}
@@ -47,11 +47,11 @@ def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:
 
 @set_module("orbit_net.raft")
 class RaftLog:
-    """A log that begins after ``base``: that entry is gone, but its term is known.
+    """The in-memory Raft log. It starts after index ``base``, of which only the term is known.
 
     Invariants: ``base <= snapshot.index <= applied <= commit <= last_index`` and ``applied <= stable <= last_index``.
-    The snapshot may be ahead of ``base``, so that members that are a little behind need no snapshot. ``log_id`` is what
-    the storage calls it: another one has lost what this one had.
+    The snapshot may be ahead of ``base``, so that slightly lagging members need no snapshot. ``log_id`` identifies the
+    storage; it changes when a node loses its disk.
     """
 
     def __init__(self, snapshot: Snapshot, entries: Sequence[Entry] = (), *, log_id: int = 1) -> None:
@@ -60,29 +60,30 @@ class RaftLog:
         self.base = snapshot.index
         self.base_term = snapshot.term
         if entries and entries[0].index <= snapshot.index:
-            # What the snapshot covers is kept for the others; the term before it is not known, so one entry is spent.
+            # Keep the entries that the snapshot covers, for followers. The first becomes the base, as no earlier term
+            # is known.
             self.base, self.base_term = entries[0].index, entries[0].term
             entries = entries[1:]
         self._entries: list[Entry] = list(entries)
         self._memberships: list[tuple[int, Membership]] = [(snapshot.index, snapshot.membership)]
-        self._note(entry for entry in entries if entry.index > snapshot.index)
+        self._track_memberships(entry for entry in entries if entry.index > snapshot.index)
         self.commit = self.applied = snapshot.index
         self.stable = self.last_index
         self.restored: Snapshot | None = None
-        """A snapshot from the leader that is not handed out yet."""
+        """A snapshot from the leader that has not been passed to the driver yet."""
         self.installing = False
-        """Whether one is not durable yet: then nothing is, whatever ``stable`` says."""
+        """Whether such a snapshot is not durable yet. While it is not, ``stable`` must not be acknowledged."""
         self._persisting: int | None = None
         if self.last_index < snapshot.index or [e.index for e in entries] != list(
             range(self.base + 1, self.last_index + 1)
         ):
-            raise InternalError(f"the log does not go on from the snapshot at {snapshot.index} without a gap")
+            raise InternalError(f"the log has a gap after the snapshot at index {snapshot.index}")
 
-    # --- what it holds ---------------------------------------------------------------------------
+    # --- queries ---------------------------------------------------------------------------------
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry; that of ``base`` when there is none."""
+        """The index of the last entry, or ``base`` if the log is empty."""
         return self.base + len(self._entries)
 
     @property
@@ -96,14 +97,14 @@ class RaftLog:
         return self.last_index, self.last_term
 
     def term(self, index: int) -> int | None:
-        """Return the term of an entry, or None when it is compacted or not there yet."""
+        """Return the term of an entry, or None if it is compacted or beyond the end of the log."""
         place = index - self.base
         if 0 < place <= len(self._entries):
             return self._entries[place - 1].term
         return self.base_term if place == 0 else None
 
     def entry(self, index: int) -> Entry:
-        """Return an entry that is there."""
+        """Return the entry at ``index``, which must be in the log."""
         return self._entries[index - self.base - 1]
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
@@ -111,13 +112,12 @@ class RaftLog:
         return tuple(self._entries[first - self.base - 1 : max(0, last - self.base)])
 
     def batch(self, first: int, max_entries: int, max_bytes: int) -> tuple[Entry, ...]:
-        """Return entries from ``first`` on within the limits; one at least if there is one."""
+        """Return consecutive entries from ``first`` within the limits. The first entry is always included."""
         start = first - self.base - 1
         entries = self._entries[start : start + max_entries]
         size = 0
         for count, entry in enumerate(entries):
-            # One at least, however large it is: a limit that kept back the next
-            # entry would keep back all that follow it.
+            # An oversized entry must still be sent, or it would block all that follow it.
             size += len(entry.command)
             if size > max_bytes and count:
                 return tuple(entries[:count])
@@ -128,9 +128,9 @@ class RaftLog:
         return (term, index) >= (self.last_term, self.last_index)
 
     def conflict(self, index: int, term: int) -> int:
-        """Return the last index up to ``index`` whose entry may be that of a log that has ``term`` at ``index``.
+        """Return the highest index up to ``index`` that can match a log which has ``term`` at ``index``.
 
-        Terms only rise along a log, so every entry above it with a larger term cannot match (§5.3, last part).
+        Terms never decrease along a log, so entries with a higher term cannot match (end of §5.3).
         """
         index = min(index, self.last_index)
         while index > self.base and self.entry(index).term > term:
@@ -139,16 +139,16 @@ class RaftLog:
 
     @property
     def membership(self) -> Membership:
-        """The latest in the log, committed or not (§6: a server always uses the latest configuration in its log)."""
+        """The latest membership in the log, committed or not (§6)."""
         return self._memberships[-1][1]
 
     @property
     def membership_index(self) -> int:
-        """Where :attr:`membership` stands."""
+        """The log index of :attr:`membership`."""
         return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> Membership:
-        """Return the membership in force after the entry ``index``, which is not before the snapshot."""
+        """Return the membership in effect at ``index``, which must not precede the snapshot."""
         return next(membership for at, membership in reversed(self._memberships) if at <= index)
 
     def names(self, node: str) -> bool:
@@ -157,20 +157,20 @@ class RaftLog:
 
     @property
     def voters(self) -> frozenset[str]:
-        """Everybody who may have a vote: in the last membership that is known to be committed, or in a later one.
+        """The voters of the last committed membership and of all later ones. Each of them may campaign.
 
-        They may stand as well. A is removed from {A, B} and has the entry, B has not: B needs A's vote and is refused
-        it, for A's log is newer. Unless A stands, which has no vote any more in its own log, nobody is ever elected
-        (thesis §4.2.2, figure 4.6).
+        Example: A is removed from {A, B} and has that entry, but B does not. B needs A's vote, which A denies because
+        its log is newer. No leader is elected unless A campaigns, although its own log no longer lists it (thesis
+        §4.2.2, figure 4.6).
         """
         sure = self.membership_at(self.commit)
         later = (membership for at, membership in self._memberships if at > self.commit)
         return frozenset().union(*(one.voters | one.outgoing for one in (sure, *later)))
 
     def contradicts(self, entries: Iterable[Entry]) -> bool:
-        """Whether one of these has the place and the term of one that is here, and says something else.
+        """Return whether any entry has the index and term of a local entry but different content.
 
-        In a term one leader makes one entry for each place (§5.3, log matching): one of the two logs is made up.
+        That violates the Log Matching property (§5.3), so one of the two logs is corrupt or forged.
         """
         for entry in entries:
             if self.term(entry.index) == entry.term and entry.index > self.base:
@@ -179,17 +179,18 @@ class RaftLog:
                     return True
         return False
 
-    # --- how it changes --------------------------------------------------------------------------
+    # --- updates ---------------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries after the last."""
+        """Append entries to the end of the log."""
         self._entries += entries
-        self._note(entries)
+        self._track_memberships(entries)
 
     def accept(self, prev_index: int, entries: Sequence[Entry]) -> None:
-        """Store a leader's entries that follow ``prev_index``, which matches: replace from the first conflict (§5.3).
+        """Store a leader's entries after the matching ``prev_index``, truncating from the first conflict (§5.3).
 
-        Nothing is removed when there is no conflict: the request may be an old one, and what follows acknowledged.
+        Without a conflict nothing is truncated: the request may be a delayed one, and later entries already
+        acknowledged.
         """
         for place, entry in enumerate(entries):
             if entry.index <= self.base or self.term(entry.index) == entry.term:
@@ -201,29 +202,29 @@ class RaftLog:
 
     def _truncate(self, first: int) -> None:
         if first <= self.commit:
-            raise InternalError(f"a committed entry would be replaced: {first} of {self.commit}")
+            raise InternalError(f"cannot truncate the log at index {first}: the commit index is {self.commit}")
         del self._entries[first - self.base - 1 :]
         while self._memberships[-1][0] >= first:
             self._memberships.pop()
         self.stable = min(self.stable, first - 1)
-        # A write of the old entries may be under way. When it ends, what took their place is not durable yet.
+        # A write of the old entries may be in progress. Its completion must not mark their replacements as stable.
         if self._persisting is not None:
             self._persisting = min(self._persisting, first - 1)
 
-    def _note(self, entries: Iterable[Entry]) -> None:
+    def _track_memberships(self, entries: Iterable[Entry]) -> None:
         self._memberships += [(entry.index, entry.membership) for entry in entries if entry.membership is not None]
 
     def commit_to(self, index: int) -> None:
-        """Take everything up to ``index`` for committed; never goes back."""
+        """Advance the commit index to ``index``. It never decreases."""
         if index > self.commit:
             if index > self.last_index:
-                raise InternalError(f"commit of {index}, but the log ends at {self.last_index}")
+                raise InternalError(f"cannot commit index {index}: the log ends at {self.last_index}")
             self.commit = index
 
     def compact(self, snapshot: Snapshot, keep: int) -> None:
-        """Adopt this node's own snapshot of applied entries, and forget all but ``keep`` of the entries it covers."""
+        """Adopt a local snapshot and discard the entries that it covers, except the last ``keep``."""
         if not self.snapshot.index < snapshot.index <= self.applied:
-            raise InternalError(f"a snapshot at {snapshot.index}, applied is {self.applied}")
+            raise InternalError(f"cannot compact to a snapshot at index {snapshot.index}: {self.applied} is applied")
         self.snapshot = snapshot
         current = self.membership_at(snapshot.index)
         self._memberships = [
@@ -237,7 +238,7 @@ class RaftLog:
             self.base = base
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot from the leader (§7)."""
+        """Replace the whole log with a snapshot from the leader (§7)."""
         self.snapshot = self.restored = snapshot
         self.installing = True
         self.base, self.base_term = snapshot.index, snapshot.term
@@ -245,35 +246,35 @@ class RaftLog:
         self._memberships = [(snapshot.index, snapshot.membership)]
         self.commit = self.applied = self.stable = snapshot.index
         if self._persisting is not None:
-            # The write that is under way ends with entries that are not there any more.
+            # The write in progress is of entries that no longer exist.
             self._persisting = 0
 
-    # --- towards storage and the state machine ---------------------------------------------------
+    # --- output to storage and the state machine -------------------------------------------------
 
     @property
     def unstable(self) -> bool:
-        """Whether something is not durable and not on its way to storage."""
+        """Whether there is data to persist and no write is in progress."""
         return self._persisting is None and (self.restored is not None or self.stable < self.last_index)
 
     def persist(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
-        """Hand out what is to become durable; :meth:`persisted` ends it."""
+        """Return the snapshot and entries to persist. Call :meth:`persisted` when they are durable."""
         snapshot, self.restored = self.restored, None
         self._persisting = self.last_index
         return snapshot, self.slice(self.stable + 1, self.last_index)
 
     def persisted(self) -> None:
-        """Take note that what was handed out is durable; what was replaced meanwhile does not count."""
+        """Mark the result of :meth:`persist` as durable, except entries that were replaced meanwhile."""
         self.stable = max(self.stable, self._persisting or 0)
         self._persisting = None
         self.installing = self.restored is not None
 
     @property
     def applicable(self) -> int:
-        """Up to where the state machine may go: committed, and durable here too."""
+        """The last index that may be applied: committed, and durable on this node."""
         return min(self.commit, self.stable)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """Hand out what is to be applied next."""
+        """Return the entries to apply next, and mark them as applied."""
         first, self.applied = self.applied + 1, self.applicable
         return self.slice(first, self.applied)
 

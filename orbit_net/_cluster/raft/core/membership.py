@@ -1,4 +1,4 @@
-"""Who takes part in a cluster, and how that may change (Raft §6; Ongaro's thesis, chapter 4)."""
+"""Cluster membership and its changes, including joint consensus (Raft §6; Ongaro's thesis, chapter 4)."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ if TYPE_CHECKING:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The members of a cluster at one place of its log.
+    """An immutable cluster configuration, as stored in a log entry or snapshot.
 
-    ``voters`` elect and commit. While ``outgoing`` is not empty the change is *joint*: a majority of ``voters`` and a
-    majority of ``outgoing`` have to agree. ``learners`` receive the log and count for nothing;
-    ``next_learners`` are voters still, and learners after the joint change. ``addresses`` are pairs
-    of a member and where it is reached, for the transport; the core does not look at them. ``cluster`` is the number
-    of the cluster, see :class:`~orbit_net._cluster.raft.core.cluster_id.ClusterId`; leaders put it in.
+    Args:
+        voters: Members that vote and count towards commits.
+        learners: Members that receive the log but do not vote.
+        outgoing: The old voters during joint consensus, when decisions need a majority of both sets.
+        next_learners: Outgoing voters that become learners when joint consensus ends.
+        addresses: Pairs of member and address. Only the transport uses them.
+        cluster: The cluster ID. The leader sets it.
     """
 
     voters: frozenset[str] = frozenset()
@@ -31,12 +33,12 @@ class Membership:
     addresses: tuple[tuple[str, str], ...] = ()
     cluster: int = field(default=0, repr=False, compare=False)
     members: frozenset[str] = field(init=False, repr=False, compare=False)
-    """All of them."""
+    """All voters, outgoing voters and learners."""
 
     def __post_init__(self) -> None:
         if self.learners & (self.voters | self.outgoing):
             both = sorted(self.learners & (self.voters | self.outgoing))
-            raise ConfigurationError(f"{', '.join(both)} cannot be learner and voter at once")
+            raise ConfigurationError(f"{', '.join(both)} cannot be both learner and voter")
         object.__setattr__(self, "members", self.voters | self.outgoing | self.learners)
 
     @classmethod
@@ -48,23 +50,23 @@ class Membership:
 
     @property
     def joint(self) -> bool:
-        """Whether two majorities are needed."""
+        """Whether this is a joint configuration, which needs two majorities."""
         return bool(self.outgoing)
 
     def is_voter(self, node: str) -> bool:
-        """Whether ``node`` has a vote in either half."""
+        """Return whether ``node`` is a current or an outgoing voter."""
         return node in self.voters or node in self.outgoing
 
     def towards(self, target: Membership) -> Membership:
-        """Return the next step from here to ``target``: itself when one voter at the most differs, else joint.
+        """Return the next configuration on the way to ``target``: ``target`` itself, or a joint configuration.
 
-        Any majority before and any majority after such a step share a member, so two leaders cannot be elected in one
-        term (thesis §4.1 for one voter, Raft §6 for the joint step). One more than an even number is joint as well.
+        Majorities before and after the step overlap, so no term can have two leaders (thesis §4.1 for one voter, Raft
+        §6 for joint consensus). Joint consensus is used if more than one voter changes, or if one is added to an even
+        number.
         """
-        # Two at once: {A, B, C} become {C, D, E}. A and B, who have not heard of it, are a majority of the old three, D
-        # and E one of the new: two leaders in one term. While it is joint, both majorities are needed.
-        # C joins A and B. Then B and C could commit without A, B lose its disk, and A, which has not heard of C, be
-        # elected by all that it knows (see Promises). So a majority of the old members, which is both, has to know it.
+        # Several voters: if {A, B, C} became {C, D, E} directly, A and B could form an old majority, and D and E a new
+        # one. One added to an even number: if C joined A and B directly, B and C could commit without A. If B then lost
+        # its disk, A would win a unanimous vote of the members it knows (see QuorumEligibility) without that entry.
         one_more_than_even = self.voters < target.voters and len(self.voters) % 2 == 0
         if len(self.voters ^ target.voters) <= 1 and not one_more_than_even:
             return target
@@ -85,16 +87,16 @@ class Membership:
         return Membership.of(self.voters | {node}, self.learners - {node}, {**dict(self.addresses), node: address})
 
     def moved(self, node: str, address: str) -> Membership:
-        """Return a membership with a member elsewhere. Raises :class:`ProposalDropped` for one that is none."""
+        """Return a membership with a new address for ``node``. Raises :class:`ProposalDropped` for a non-member."""
         if node not in self.members:
             raise ProposalDropped(f"{node} is not a member")
         return Membership.of(self.voters, self.learners, {**dict(self.addresses), node: address})
 
     def without(self, node: str) -> Membership:
-        """Return a membership with one member less."""
+        """Return a membership without ``node``."""
         addresses = {name: address for name, address in self.addresses if name != node}
         return Membership.of(self.voters - {node}, self.learners - {node}, addresses)
 
     def leave_joint(self) -> Membership:
-        """Return the membership at the end of a joint change."""
+        """Return the configuration that follows this joint one."""
         return Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses)

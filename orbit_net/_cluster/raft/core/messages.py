@@ -1,4 +1,4 @@
-"""What the core says and hears: entries, state to persist, messages between nodes, and ``Ready``."""
+"""Data types of the Raft core: log entries, persistent state, RPC messages and ``Ready``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _NodeName(str):
 
 @set_module("orbit_net.raft")
 class Role(Enum):
-    """What a node is in its term. A learner is a follower without a vote."""
+    """The role of a Raft node in its current term. A learner has the role of a follower."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -43,10 +43,10 @@ class Role(Enum):
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One place of the log. Without ``command`` and ``membership`` it is the no-op that begins a term (§8).
+    """A Raft log entry. One without ``command`` and ``membership`` is the no-op that starts a term (§8).
 
-    ``timestamp`` is when the leader made it, in milliseconds since 1970, and ``context`` what observers of the proposer
-    say to those of the other nodes; it is not stored. The core looks at neither.
+    ``timestamp`` is the leader's clock at creation, in Unix milliseconds. ``context`` carries the proposer's trace
+    context to other nodes and is not stored. The core reads neither.
     """
 
     term: int
@@ -60,9 +60,10 @@ class Entry:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What must survive a restart beside the log (figure 2, *persistent state*).
+    """The Raft state that must be persisted besides the log: the current term and the vote (figure 2).
 
-    ``newcomer``: the log may be younger than the cluster, see :class:`QuorumEligibility`.
+    ``newcomer`` is set while a node that started with an empty log has not caught up. Such a node does not count
+    towards a quorum.
     """
 
     term: int = 0
@@ -73,10 +74,10 @@ class HardState:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The state machine after the entry ``index``, which has ``term``, and the membership in force there (§7).
+    """A snapshot of the state machine at log ``index`` and ``term``, with the membership at that point (§7).
 
-    ``data`` is the state in pieces of any size. Of a stored snapshot they are read from the disk, by each iteration.
-    Bytes count as one piece.
+    ``data`` is the state as chunks of any size, or as bytes. A stored snapshot reads its chunks from disk on each
+    iteration.
     """
 
     index: int = 0
@@ -103,11 +104,11 @@ class _OnePiece(bytes):
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """RequestVote (figure 2). ``pre_vote``: would you vote for me in ``term``? Nobody changes its term for it.
+    """A RequestVote request (figure 2), or with ``pre_vote`` a pre-vote request, which changes no node's term.
 
-    ``transfer``: the leader itself has asked for this election, so its lease does not count (thesis §3.10).
-    ``context`` is repeated in the answer. For ``keeps_log`` see :class:`QuorumEligibility`, for
-    ``claim`` :class:`~orbit_net._cluster.raft.core.cluster_id.ClusterId`.
+    ``transfer`` marks a leadership transfer, which overrides the leader lease (thesis §3.10). ``context`` is echoed in
+    the response. ``keeps_log`` is false if the sender persists no log. ``claim`` is an unconfirmed cluster ID that the
+    sender wants checked.
     """
 
     term: int
@@ -123,17 +124,18 @@ class VoteRequest:
 
     @property
     def candidate_id(self) -> str:
-        """Figure 2's name for the ``sender``."""
+        """The ``sender``, under its name in figure 2 of the Raft paper."""
         return _NodeName(self.sender)
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """The answer to :class:`VoteRequest`. A granted pre-vote has the term that was asked for.
+    """The response to a :class:`VoteRequest`. A granted pre-vote has the requested term.
 
-    For ``keeps_log`` and ``newcomer`` see :class:`QuorumEligibility`; ``claim`` is that of the
-    request if it is right. ``has_log`` tells a candidate with an empty log that the voter's is not empty.
+    ``keeps_log`` is false if the voter persists no log, and ``newcomer`` is true if it started with an empty log and
+    has not caught up. ``claim`` echoes the request's cluster ID if that is correct. ``has_log`` informs a candidate
+    with an empty log that the voter has entries.
     """
 
     term: int
@@ -149,22 +151,23 @@ class VoteResponse:
 
     @property
     def vote_granted(self) -> bool:
-        """Figure 2's name for ``granted``."""
+        """``granted``, under its name in figure 2 of the Raft paper."""
         return self.granted
 
     @property
     def voter_id(self) -> str:
-        """The wire's name for the ``sender``."""
+        """The ``sender``, under its name in the protobuf message."""
         return _NodeName(self.sender)
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class AppendEntriesRequest:
-    """AppendEntries (figure 2); a heartbeat has no entries. ``context`` is repeated in the answer.
+    """An AppendEntries request (figure 2). A heartbeat has no entries.
 
-    ``admitted_log`` is that of a newcomer whose word counts from now on. ``keeps_log`` is false for a heartbeat of a
-    leader of Orbit-RS; the receiver sets it.
+    ``context`` is echoed in the response. ``admitted_log`` notifies a member that started empty that its log,
+    identified by this ID, now counts towards quorums. The receiver sets ``keeps_log`` to false for a heartbeat of an
+    Orbit-RS leader.
     """
 
     term: int
@@ -180,18 +183,18 @@ class AppendEntriesRequest:
 
     @property
     def leader_id(self) -> str:
-        """Figure 2's name for the ``sender``."""
+        """The ``sender``, under its name in figure 2 of the Raft paper."""
         return _NodeName(self.sender)
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class AppendEntriesResponse:
-    """The answer to :class:`AppendEntriesRequest` and :class:`InstallSnapshot`.
+    """The response to :class:`AppendEntriesRequest` and :class:`InstallSnapshot`.
 
-    With ``success``, the log agrees with the leader's up to ``match``. Without, ``rejected`` is the ``prev_log_index``
-    that did not fit, and the logs can agree at ``match``, which has ``match_term``, at the latest (§5.3, last part).
-    ``log_id`` tells a log from one that the node had before.
+    On success, the follower's log matches the leader's up to ``match``. On rejection, ``rejected`` is the request's
+    ``prev_log_index``, and ``match`` and ``match_term`` are a hint: the last entry that can match (end of §5.3).
+    ``log_id`` changes when the follower has lost its log.
     """
 
     term: int
@@ -209,14 +212,14 @@ class AppendEntriesResponse:
 
     @property
     def follower_id(self) -> str:
-        """The wire's name for the ``sender``."""
+        """The ``sender``, under its name in the protobuf message."""
         return _NodeName(self.sender)
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class InstallSnapshot:
-    """InstallSnapshot (§7, figure 13), whole: chunks are the transport's business."""
+    """An InstallSnapshot request (§7, figure 13) with the whole snapshot. The transport splits it into chunks."""
 
     term: int
     sender: str
@@ -228,9 +231,9 @@ class InstallSnapshot:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
-    """The leader asks for an election at once, in which ``successor`` stands: ``target`` if it is empty (thesis §3.10).
+    """The leader's request that ``successor``, by default ``target``, start an election now (thesis §3.10).
 
-    The other members are told as well, for they hear a leader, and vote for nobody else.
+    It is sent to all members, because they would otherwise deny votes while they have a leader.
     """
 
     term: int
@@ -248,7 +251,7 @@ Message: TypeAlias = (
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """The answer to a read: serve it once ``index`` is applied. None: leadership was lost, ask again elsewhere."""
+    """The outcome of a ReadIndex request: serve the read once ``index`` is applied. None means leadership was lost."""
 
     token: int
     index: int | None
@@ -257,7 +260,7 @@ class ReadState:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class CoreStatus:
-    """What one node knows. ``matches`` is empty unless it leads."""
+    """The state of one Raft node. ``matches`` has each follower's match index, and is empty except on a leader."""
 
     role: Role
     term: int
@@ -272,16 +275,16 @@ class CoreStatus:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """What has to be done now, in this order where it says so.
+    """The work that the Raft core asks its driver to do.
 
     1. Send ``messages`` at any time.
-    2. When :attr:`persists`: make ``hard_state``, ``snapshot`` and ``entries`` durable, in this order. An entry
-       replaces what is stored at its index and above; a snapshot replaces the whole log.
-    3. Then send ``messages_after_persist``, and, when :attr:`persists`, call :meth:`RaftCore.advance`.
-    4. Restore the state machine from ``snapshot``, then apply ``committed``, in order. This may be done before 2: all
-       of it is durable on this node already, or on a majority.
+    2. If :attr:`persists`, persist ``hard_state``, ``snapshot`` and ``entries``, in this order. An entry replaces those
+    stored at its index and above; a snapshot replaces the whole log.
+    3. Then send ``messages_after_persist`` and, if :attr:`persists`, call :meth:`RaftCore.advance`.
+    4. Restore the state machine from ``snapshot``, then apply ``committed`` in order. This may precede step 2, because
+    all of it is already durable on this node or on a majority.
 
-    The core can be stepped between 2 and 3; until ``advance`` further Readys have nothing to persist.
+    The core may be stepped between 2 and 3. Until ``advance``, further ``Ready`` objects have nothing to persist.
     """
 
     hard_state: HardState | None = None
@@ -294,5 +297,5 @@ class Ready:
 
     @property
     def persists(self) -> bool:
-        """Whether anything has to become durable."""
+        """Whether there is anything to persist."""
         return self.hard_state is not None or bool(self.entries) or self.snapshot is not None

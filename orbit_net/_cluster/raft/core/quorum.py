@@ -1,4 +1,4 @@
-"""What a majority has agreed on."""
+"""Quorum arithmetic for commit indexes and votes, including joint configurations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Verdict(Enum):
-    """How a vote stands."""
+    """The current result of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -20,9 +20,9 @@ class Verdict(Enum):
 
 
 def agreed(membership: Membership, values: Mapping[str, int]) -> int:
-    """Return the largest number that a majority of the voters, and of the outgoing voters, has reached.
+    """Return the highest value that a majority of the voters, and of the outgoing voters, has reached.
 
-    A voter without a value is at 0. Without voters the answer is 0: nobody can agree.
+    A voter without a value counts as 0. Without voters the result is 0.
     """
     result = _majority_value(membership.voters, values)
     if membership.outgoing:
@@ -33,13 +33,13 @@ def agreed(membership: Membership, values: Mapping[str, int]) -> int:
 def _majority_value(voters: Set[str], values: Mapping[str, int]) -> int:
     if not voters:
         return 0
-    # Of 5 voters the third highest: three have reached it. Of 4 as well: half of them is no majority.
+    # The third highest of 5 values, and also of 4: half of the voters are not a majority.
     reached = sorted([values.get(voter, 0) for voter in voters], reverse=True)
     return reached[len(reached) // 2]
 
 
 def verdict(membership: Membership, votes: Mapping[str, bool]) -> Verdict:
-    """Return how the vote stands; ``votes`` holds those that have answered, and others than voters do not count."""
+    """Return the result of an election from the ``votes`` received so far. Non-voters are ignored."""
     first = _verdict_of(membership.voters, votes)
     if not membership.outgoing:
         return first
@@ -54,7 +54,7 @@ def _verdict_of(voters: Set[str], votes: Mapping[str, bool]) -> Verdict:
     granted = sum(1 for voter in voters if votes.get(voter))
     if granted >= needed:
         return Verdict.WON
-    # Those who have not answered may yet say yes. When even all of them are too few, waiting has no use.
+    # The election is lost once the outstanding votes can no longer make a majority.
     refused = sum(1 for voter in voters if votes.get(voter) is False)
     return Verdict.LOST if len(voters) - refused < needed else Verdict.PENDING
 

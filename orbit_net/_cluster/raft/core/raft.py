@@ -1,11 +1,11 @@
-"""Raft as a pure state machine: messages and ticks in, ``Ready`` out. No clock, no I/O, nothing to await.
+"""The Raft state machine: messages and ticks go in, ``Ready`` comes out. It has no clock and does no I/O.
 
     FOLLOWER ──timeout──▶ PRE_CANDIDATE ──majority──▶ CANDIDATE ──majority──▶ LEADER
-       ▲ ◀──refused, leader heard──┘ ◀──refused, leader heard──┘                 │
+       ▲ ◀──denied, leader found───┘ ◀──denied, leader found───┘                 │
        └───────────────────── higher term, majority lost, removed ◀──────────────┘
 
-The driver's loop: ``step`` each message, ``tick`` at a steady rate, then, while ``has_ready``, do what ``ready`` says.
-Sections (§) are those of Ongaro and Ousterhout's paper, in the extended version; "thesis" is Ongaro's.
+The driver calls ``step`` for each message and ``tick`` at a steady rate, then executes ``ready()`` while ``has_ready``.
+Sections (§) refer to the extended Raft paper by Ongaro and Ousterhout; "thesis" is Ongaro's dissertation.
 """
 
 from __future__ import annotations
@@ -50,52 +50,53 @@ if TYPE_CHECKING:
 
 
 class LeadershipTransfer:
-    """What ``node`` has heard of it, or has said as the leader.
+    """The leadership transfer that ``node`` has started or been notified of (thesis §3.10).
 
-    Who hears a leader votes for nobody, but for the one to whom that leader hands over. A candidate says of itself that
-    it is the one; whoever believed that would depose any leader by it. So the leader tells everybody.
+    A node with a live leader votes only for the transferee. A candidate's own ``transfer`` flag is not enough, because
+    any node could use it to depose a leader. So the leader announces the transferee to all members.
     """
 
-    __slots__ = ("_heir", "_node")
+    __slots__ = ("_node", "_transferee")
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._heir = 0, ""  # the term of the leader, and who stands in the next one
+        self._transferee = 0, ""  # the leader's term, and the transferee
 
-    def begin(self, term: int, heir: str, members: Iterable[str]) -> list[TimeoutNow]:
-        """Return what the leader of ``term`` tells the ``members``."""
-        self._heir = term, heir
-        return [TimeoutNow(term, self._node, member, successor=heir) for member in sorted(members)]
+    def begin(self, term: int, transferee: str, members: Iterable[str]) -> list[TimeoutNow]:
+        """Return the TimeoutNow messages by which the leader of ``term`` announces the transferee to ``members``."""
+        self._transferee = term, transferee
+        return [TimeoutNow(term, self._node, member, successor=transferee) for member in sorted(members)]
 
     def hear(self, message: TimeoutNow) -> bool:
-        """Take note of what the leader says; return whether it is this node that has to stand."""
-        heir = message.successor or message.target
-        self._heir = message.term, heir
-        return heir == self._node
+        """Record the leader's announcement, and return whether this node is the transferee."""
+        transferee = message.successor or message.target
+        self._transferee = message.term, transferee
+        return transferee == self._node
 
     def includes(self, request: VoteRequest) -> bool:
-        """Whether that is the candidacy that the leader has asked for."""
-        return request.transfer and self._heir == (request.term - 1, request.sender)
+        """Return whether ``request`` comes from the announced transferee."""
+        return request.transfer and self._transferee == (request.term - 1, request.sender)
 
     def __repr__(self) -> str:
-        return f"<Succession: {self._heir[1] or 'nobody'} after term {self._heir[0]}>"
+        return f"<LeadershipTransfer to {self._transferee[1] or 'none'} after term {self._transferee[0]}>"
 
 
-_CANDIDACY: Final = 2
-"""Answers that a candidate needs time for, one after the other: to its pre-vote, and to its vote."""
-_FORGETTING: Final = 0.9
-_MOST: Final = 20.0
-"""How much longer than they were set timeouts may become. A node that was asked and stood still answers an hour later:
-that is no reason to be without a leader for three."""
-_FORSAKEN: Final = 20
-"""Shortest election timeouts without a leader: even slow disks and links have one again by then."""
+_ELECTION_ROUND_TRIPS: Final = 2
+"""Round trips that an election needs: pre-vote and vote."""
+_DECAY: Final = 0.9
+_MAX_STRETCH: Final = 20.0
+"""Maximum factor by which timeouts are stretched. A paused node that responds an hour late must not cause hours without
+a leader.
+"""
+_OUTAGE_TIMEOUTS: Final = 20
+"""Minimum election timeouts without a leader that count as an outage. Even slow disks and links elect one sooner."""
 
 
 class ElectionTimer:
-    """Counts ticks since the leader was heard, a vote was granted, or the leader looked for its majority (§5.2).
+    """Counts ticks since the last leader contact, granted vote or quorum check (§5.2).
 
-    Timeouts suit the network and the disks they were set for. Where an answer to a candidate takes longer, nobody would
-    ever be elected: each candidacy ends before the votes are there. So what answers took stretches the timeouts.
+    If vote responses take longer than the configured timeout, every election would expire before its votes arrive. So
+    the timeout is stretched by the measured response time.
     """
 
     def __init__(self, config: CoreConfig, random: Random) -> None:
@@ -103,10 +104,10 @@ class ElectionTimer:
         self._config = config
         self._random = random
         self._clock = 0
-        self._led = 0  # when there was a leader last
-        # A vote refused before the crash must stay refused: a lease may still count on it.
+        self._led = 0  # the last tick at which there was a leader
+        # After a restart, a leader lease may still rely on this node not voting.
         self._leased_until = config.election_ticks if config.lease_reads else 0
-        self._slowest = 0.0  # ticks that an answer took, of late
+        self._slowest = 0.0  # recent maximum of the vote response time, in ticks
         self._timeout = self._draw()
 
     def _draw(self) -> int:
@@ -115,31 +116,31 @@ class ElectionTimer:
 
     @property
     def _stretch(self) -> float:
-        return min(_MOST, max(1.0, _CANDIDACY * self._slowest / self._config.election_ticks))
+        return min(_MAX_STRETCH, max(1.0, _ELECTION_ROUND_TRIPS * self._slowest / self._config.election_ticks))
 
     def stamp(self) -> int:
-        """Return what a candidate writes on its question, and gets back with the answer."""
+        """Return the timestamp that a candidate puts in its request and gets back in the response."""
         return self._clock + 1
 
     def measure(self, stamp: int) -> None:
-        """Learn from an answer, however late it is. 0 is one that does not say."""
+        """Record the response time for an echoed timestamp, however late. 0 means that none was echoed."""
         if 0 < stamp <= self._clock + 1:
-            self._slowest = max(self._clock + 1.0 - stamp, _FORGETTING * self._slowest)
+            self._slowest = max(self._clock + 1.0 - stamp, _DECAY * self._slowest)
 
     def tick(self, *, leads: bool) -> None:
-        """Let one unit of time pass; ``leads`` tells whether this node is the leader."""
+        """Advance by one tick. ``leads`` is whether this node is the leader."""
         self._clock += 1
         self.elapsed += 1
         if leads:
             self._led = self._clock
 
     def restart(self) -> None:
-        """Begin to wait anew, for another random time: who stood together now will hardly do so again."""
+        """Restart with a new random timeout, which makes a repeated split vote unlikely."""
         self.elapsed = 0
         self._timeout = self._draw()
 
     def hear_leader(self) -> None:
-        """Begin to wait anew, and remember that the leader may count on this node for a while."""
+        """Reset the timer on leader contact, and extend the leader's lease."""
         self.elapsed = 0
         self._led = self._clock
         if self._config.lease_reads:
@@ -147,23 +148,23 @@ class ElectionTimer:
 
     @property
     def expired(self) -> bool:
-        """Whether it is time to stand for election."""
+        """Whether it is time to start an election."""
         return self.elapsed >= self._timeout
 
     @property
     def leased(self) -> bool:
-        """Whether a leader may answer reads because this node votes for nobody else (thesis §6.4.1)."""
+        """Whether a leader lease may rely on this node not voting (thesis §6.4.1)."""
         return self._clock < self._leased_until
 
     @property
     def silent(self) -> bool:
-        """Whether a leader that was heard by nobody since has had time for it."""
+        """Whether the stretched minimum timeout has elapsed, so that a leader should check its quorum."""
         return self.elapsed >= self._stretch * self._config.election_ticks
 
     @property
     def forsaken(self) -> bool:
-        """Whether there has been no leader for so long that something has to change."""
-        return self._clock - self._led >= _FORSAKEN * self._config.election_ticks
+        """Whether there has been no leader for many election timeouts."""
+        return self._clock - self._led >= _OUTAGE_TIMEOUTS * self._config.election_ticks
 
     @property
     def recent(self) -> bool:
@@ -173,13 +174,17 @@ class ElectionTimer:
 
 @set_module("orbit_net.raft")
 class RaftCore:
-    """One member's part in the consensus.
+    """The Raft algorithm for one node, as a state machine without I/O or a clock. Its attributes are read-only.
 
-    ``log`` and ``hard_state`` are what storage has. ``random`` spreads the election timeouts. The attributes are for
-    reading.
+    Invariants: ``term`` never decreases; a term has at most one vote and one leader; a leader never changes or removes
+    its own entries; committed entries are never lost.
 
-    Invariants: ``term`` never falls; in one term the vote goes to one candidate and the leader is one node; a leader
-    never changes or removes an entry of its log; what is committed stays.
+    Args:
+        node_id: This node's name.
+        log: The log recovered from storage.
+        hard_state: The term and vote recovered from storage.
+        config: Parameters of the algorithm.
+        random: Source of the election timeout jitter.
     """
 
     def __init__(
@@ -194,17 +199,19 @@ class RaftCore:
         self.role = Role.FOLLOWER
         self.leader: str | None = None
         self.progress: dict[str, Progress] = {}
-        """The other members, and those that were just removed, while this node leads."""
+        """On a leader, the replication state of the other members, including those just removed."""
         self.transferee: str | None = None
         self.promises = QuorumEligibility(self.config.trusted)
         self.kinship, self.refusals = ClusterId(log, random), RejectedMessages()
         self._bootstrap = Bootstrap(self.config)
         self.now = 0.0
-        """The time in ticks, by which a lease ages. A driver may set it: ticks stand still while the process does."""
-        self._durable = hard_state  # what storage has
-        self._persisting: HardState | None = None  # what is on its way there
+        """The time in ticks, used for the leader lease. A driver sets it from a clock, since ticks stop during
+        a pause.
+        """
+        self._durable = hard_state  # already persisted
+        self._persisting: HardState | None = None  # being persisted
         self._votes: dict[str, bool] = {}
-        self._forced = False  # this candidacy was asked for by the leader
+        self._forced = False  # this election is a leadership transfer
         self._succession = LeadershipTransfer(node_id)
         self._timer = ElectionTimer(self.config, random)
         self._since_heartbeat = 0
@@ -218,61 +225,68 @@ class RaftCore:
         self._messages: list[Message] = []
         self._after_persist: list[Message] = []
 
-    # --- intentions ------------------------------------------------------------------------------
+    # --- local requests --------------------------------------------------------------------------
 
     def propose(self, command: bytes, *, timestamp: int = 0, context: Context = ()) -> int:
-        """Append a command and return its index.
+        """Append a command to the leader's log and return its index.
 
-        It is committed if an entry with this index *and this term* comes out of :meth:`ready`. Raises
-        :class:`NotLeader`, or :class:`ProposalDropped` when the command is empty or larger than ``max_bytes``, when
-        more than ``max_uncommitted`` bytes wait already, while leadership is being transferred, or when no majority
-        keeps a log (:class:`QuorumEligibility`). Nothing was appended then.
+        The command is committed if :meth:`ready` later returns an entry with this index *and the current term*.
+
+        Raises:
+            NotLeader: This node is not the leader.
+            ProposalDropped: The command is empty or exceeds ``max_bytes``, ``max_uncommitted`` is reached, leadership
+                is being transferred, or no majority persists a log. Nothing was appended.
         """
         self._require_leader(writes=True)
         size = len(command)
         if not 0 < size <= self.config.max_bytes:
             raise ProposalDropped(f"the command has {size} bytes; 1 to {self.config.max_bytes} are allowed")
         if self._uncommitted + size > self.config.max_uncommitted:
-            raise ProposalDropped(f"{self._uncommitted} bytes wait to be committed; try again later")
+            raise ProposalDropped(f"too much uncommitted data ({self._uncommitted} bytes); try again later")
         self._uncommitted += size
         return self._append(command, None, timestamp, context)
 
     def propose_membership(self, target: Membership, *, command: bytes = b"", timestamp: int = 0) -> int:
-        """Begin to change the members to ``target`` and return the index of the first entry.
+        """Start a membership change to ``target`` and return the index of its first entry.
 
-        It is in force from that entry on (§6). More than one voter at a time takes two entries; the second follows by
-        itself. ``command`` is stored with the first. Raises :class:`NotLeader`, or :class:`ProposalDropped` while an
-        earlier change, or the first entry of this term, is not committed (thesis §4.1 and its erratum), or when
-        ``target`` has no voter.
+        The change takes effect when that entry is appended (§6). A joint configuration is left automatically by a
+        second entry. ``command`` is stored with the first.
+
+        Raises:
+            NotLeader: This node is not the leader.
+            ProposalDropped: An earlier change or this term's first entry is uncommitted (thesis §4.1 and its erratum),
+                or ``target`` has no voter.
         """
         self._require_leader(writes=True)
         if self.electorate.obstacle is not None:
             raise ProposalDropped(self.electorate.obstacle)
         if not target.voters or target.joint:
-            raise ProposalDropped("the new members need a voter, and cannot be joint")
+            raise ProposalDropped("the new membership must have a voter and must not be joint")
         return self._append(command, self.log.membership.towards(target), timestamp)
 
     def read_index(self, token: int) -> None:
-        """Ask for a linearizable read (thesis §6.4): ``Ready.reads`` answers. Raises :class:`NotLeader`."""
+        """Request a linearizable read (thesis §6.4); the result appears in ``Ready.reads``. Raises
+        :class:`NotLeader`.
+        """
         self._require_leader()
         self._reads.ask(token, early=self.log.commit < self.electorate.start)
 
     def transfer_leadership(self, target: str) -> None:
-        """Hand leadership over to a voter (thesis §3.10): it catches up, and then stands for election at once.
+        """Transfer leadership to a voter, which starts an election as soon as it has caught up (thesis §3.10).
 
-        Proposals are refused meanwhile, for an election timeout at the most; after that this node goes on leading.
-        Raises :class:`NotLeader`, or :class:`ProposalDropped` when ``target`` is no other voter that keeps a log.
+        Proposals are rejected meanwhile. After an election timeout the transfer is abandoned. Raises
+        :class:`NotLeader`, or :class:`ProposalDropped` unless ``target`` is another voter that counts towards quorums.
         """
         self._require_leader(writes=True)
         if target == self.id or not self.log.membership.is_voter(target) or target in self.promises.discounted:
-            raise ProposalDropped(f"{target} is not another voter that keeps a log")
+            raise ProposalDropped(f"cannot transfer leadership to {target}: it is not another voter with a durable log")
         self.transferee = target
         self._timer.elapsed = 0
         self._dirty = True
         self._finish_transfer(target)
 
     def report_unreachable(self, peer: str) -> None:
-        """Take note that messages to ``peer`` were lost: what was sent ahead is sent again once it answers."""
+        """Report that messages to ``peer`` were lost. Pipelined entries are sent again when it next responds."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.probe()
@@ -281,7 +295,7 @@ class RaftCore:
         self._settle_peer(peer)
 
     def report_snapshot(self, peer: str) -> None:
-        """Take note that a snapshot is still on its way to ``peer``, however long that takes."""
+        """Report that a snapshot is still being sent to ``peer``, which restarts its timeout."""
         if peer in self.progress:
             self.progress[peer].stuck = 0
 
@@ -309,7 +323,7 @@ class RaftCore:
     # --- time ------------------------------------------------------------------------------------
 
     def tick(self, now: float | None = None) -> None:
-        """Let one unit of time pass; it is ``now`` after that, or one more than it was."""
+        """Advance by one tick, and set the time to ``now`` (by default, the previous time plus one)."""
         self.now = self.now + 1 if now is None else now
         self._timer.tick(leads=self.role is Role.LEADER)
         self._bootstrap.tick()
@@ -337,7 +351,7 @@ class RaftCore:
             self._maybe_commit()
 
     def _check_quorum(self) -> None:
-        """Step down without a majority (thesis §6.2); forget those who were removed and had time to hear of it."""
+        """Step down without a majority (thesis §6.2), and stop replicating to members whose removal is committed."""
         if not self.electorate.is_heard() and self.config.check_quorum:
             self._become_follower(self.term, None)
         elif self.log.membership_index <= self.log.commit:
@@ -354,13 +368,13 @@ class RaftCore:
             self._dirty = False
         if self.role is not Role.FOLLOWER:
             self._timer.restart()
-            self.promises.newcomers = frozenset()  # what a candidate or a leader has heard, who has to count
+            self.promises.newcomers = frozenset()  # only candidates and leaders track newcomers
         if term > self.term:
             self.term, self.vote = term, None
         self.role, self.leader = Role.FOLLOWER, leader
 
     def _campaign(self, *, forced: bool = False) -> None:
-        """Stand for election (§5.2); first only ask whether it could be won (thesis §9.6), unless ``forced``."""
+        """Start an election (§5.2), with a pre-vote first (thesis §9.6) unless ``forced``."""
         self._timer.restart()
         self.leader = None
         self.promises.newcomers = frozenset({self.id}) if self.newcomer else frozenset()
@@ -379,7 +393,7 @@ class RaftCore:
         self.role = Role.CANDIDATE
         self.term += 1
         self.vote = self.id
-        # Its own vote counts once it is durable: see advance.
+        # The node's own vote counts once it is durable: see advance().
         self._votes = {}
         self._request_votes(self.term, self._after_persist)
 
@@ -392,8 +406,8 @@ class RaftCore:
 
     def _count_vote(self, voter: str, *, granted: bool) -> None:
         self._votes.setdefault(voter, granted)
-        # A and B have committed an entry that C lacks. B loses its disk, and A is away: B and C must not elect C. Where
-        # nobody has an entry, everybody is new, and B's vote as good as any.
+        # If A and B committed an entry that C lacks, B loses its disk and A is down, then B and C must not elect C. In
+        # a new cluster, where no log has entries, B's vote counts normally.
         votes = self.promises.weigh(self._votes, self.log.voters) if self.log.last_index else self._votes
         verdict = quorum.verdict(self.log.membership, votes)
         if verdict is Verdict.LOST:
@@ -437,14 +451,14 @@ class RaftCore:
         self.promises.newcomers = frozenset()
         self.electorate = ProgressTracker(self.id, log, self.progress, self.promises, self.refusals, self.config)
         self._track_members()
-        # §8: a no-op of the new term, which commits what earlier leaders left. The first one of all names the members:
-        # whoever begins again with an empty log was not told of them, and could never stand. That entry carries
-        # the cluster ID, so a log that has none yet gets one in the same way.
+        # §8: a no-op in the new term commits the entries of earlier leaders. The very first one carries the membership,
+        # so that a node which restarts with an empty log learns it and can campaign. It also carries the cluster ID, so
+        # a log that has none yet gets one in the same way.
         self._append(b"", None if log.last_index and self.kinship.number else log.membership)
         self._since_heartbeat = 0
 
     def _track_members(self) -> None:
-        # Whoever may still have a vote is needed where all have to agree (see Promises), and learns that it has none.
+        # Former voters are needed for unanimous votes (see QuorumEligibility), and must learn of their removal.
         members = self.log.membership.members | self.log.voters
         for peer in sorted(members - self.progress.keys() - {self.id}):
             self.progress[peer] = Progress(self.log.last_index + 1, self.config.max_inflight)
@@ -452,7 +466,7 @@ class RaftCore:
     # --- messages in -----------------------------------------------------------------------------
 
     def step(self, message: Message) -> None:
-        """Take in a message from another node. Any message may be lost, late, repeated or out of order."""
+        """Process a message from another node. Messages may be lost, delayed, duplicated or reordered."""
         if message.term > self.term:
             if self.refusals.leaps(message.sender, message.term, self.term, forsaken=self._timer.forsaken):
                 return
@@ -464,7 +478,7 @@ class RaftCore:
                     self._become_follower(message.term, None)
             elif self._is_disruptive(message):
                 return
-            # A granted pre-vote names the term that was asked for, which nobody is in yet.
+            # A granted pre-vote has the requested term, which no node is in yet.
             elif not (isinstance(message, VoteResponse) and message.pre_vote and message.granted):
                 from_leader = isinstance(message, AppendEntriesRequest | InstallSnapshot)
                 self._become_follower(message.term, message.sender if from_leader else None)
@@ -484,9 +498,9 @@ class RaftCore:
             case InstallSnapshot():
                 self._accept_leader(message.sender)
                 self._answer_append(message, self._after_persist, **install(self.log, message.snapshot))
-            case _:  # TimeoutNow, from the leader of this term, or from this node's own program
+            case _:  # TimeoutNow, from this term's leader or from the local application
                 asked = message.sender in (self.leader, self.id) and self._succession.hear(message)
-                # No pre-vote: the others hear their leader well, and would say no.
+                # No pre-vote: the other members still have a leader and would deny it.
                 if asked and self.role is not Role.LEADER and self.id in self.log.voters:
                     self._campaign(forced=True)
 
@@ -498,22 +512,20 @@ class RaftCore:
         return not self.promises.counts(message)
 
     def _lease_forbids(self, request: VoteRequest) -> bool:
-        """Whether a leader may still count on this node: it was heard within the shortest election timeout (§6)."""
-        # D was removed while it was cut off, and never learns of it. It hears no leader any more, stands in ever higher
-        # terms, and would depose every leader by its term alone. So those who hear a leader do not even take over the
-        # term. A lease rests on the same rule (thesis §6.4.1): while a majority hears the leader, nobody else wins. An
-        # election that the leader itself has asked for is another matter.
+        """Return whether to deny a vote because a leader was in contact within the minimum election timeout (§6)."""
+        # A node that was removed during a partition never learns of it. It campaigns in ever higher terms and would
+        # depose every leader, so a node with a live leader does not even adopt the term. The leader lease relies on the
+        # same rule (thesis §6.4.1). A leadership transfer is exempt.
         if not self.config.check_quorum or self._succession.includes(request):
             return False
         return self._timer.leased or (self.leader is not None and self._timer.recent)
 
     def _refuse_stale(self, message: Message) -> None:
-        """Tell a leader or candidate of an old term that it is one (§5.1)."""
-        # C was cut off, and has raised its term. Back again, it gets no votes, for the others have a leader (see
-        # _lease_forbids), and it cannot follow that leader, whose term is too low. Were C silent, that would last for
-        # ever; its answer carries the higher term, the leader steps down, and the next is elected in a term for all.
-        # A pre-candidate is told as well: with the newest log and an old term it would wait for the votes of those who
-        # have the newer term and an older log, and they for its. Late answers tell nothing of this term: no reply.
+        """Reject a request from an older term, so that its sender learns the current one (§5.1)."""
+        # A node that raised its term during a partition gets no votes afterwards (see _lease_forbids) and cannot follow
+        # the leader, whose term is lower. Its rejection makes the leader step down, which ends that state. A
+        # pre-candidate is answered too: with the newest log but an old term, it and the nodes with a newer term would
+        # deny each other for ever. Stale responses get no reply.
         if isinstance(message, VoteRequest):
             self._answer_vote(message, granted=False)
         elif isinstance(message, AppendEntriesRequest | InstallSnapshot):
@@ -524,39 +536,38 @@ class RaftCore:
     def _on_vote_request(self, request: VoteRequest) -> None:
         if request.keeps_log and request.sender in self.log.voters:
             self._bootstrap.record(request.sender, has_log=request.last_log_index > 0)
-        # A learner votes too: that it has no vote it knows from its own log, which may be behind. A and B gave C a vote
-        # and A crashed before C had the entry: without C, B has one vote of three, and nobody is ever elected. Whose
-        # votes count is the candidate's to know, whose log is at least as new.
+        # A learner votes too, because its log may lack its promotion. If A and B promote C, and A crashes before C has
+        # that entry, B cannot win without C. The candidate, whose log is at least as new, decides whose votes count.
         free = self.vote == request.sender or (self.vote is None and self.leader is None)
-        # One that keeps no log never sends an entry as a leader: as long as it led, nothing would be committed.
+        # A logless candidate is denied: as leader it would never replicate an entry.
         granted = (
             self.promises.counts(request)
             and (request.last_log_index > 0 or self._may_found(request.sender))
-            # The term may be new here by a mere answer, which ended no lease.
+            # A response can raise the term without ending the lease.
             and (self._succession.includes(request) or not self._timer.leased)
             and (free or (request.pre_vote and request.term > self.term))
             and self.log.up_to_date(request.last_log_index, request.last_log_term)
         )
         if granted and not request.pre_vote:
-            # Where two nodes have empty logs the cluster is new, and nothing is forgotten.
+            # Two nodes with empty logs are founding a new cluster, so no entries can have been lost.
             self.newcomer = self.newcomer and request.last_log_index > 0
             self.vote = request.sender
             self._timer.elapsed = 0
         self._answer_vote(request, granted=granted)
 
     def _may_found(self, candidate: str) -> bool:
-        """Whether the cluster can be as new as a candidate with an empty log believes."""
+        """Return whether a candidate with an empty log may be founding a new cluster."""
         if self._bootstrap.with_log:
             return False
-        # Who was told of no members is to join a cluster that is there, or has lost its part in it.
+        # A node without an initial membership is joining an existing cluster, or has lost its data.
         return not self.newcomer or self.log.membership.is_voter(self.id) or candidate in self.config.trusted
 
     def _answer_vote(self, request: VoteRequest, *, granted: bool) -> None:
-        # A granted pre-vote is about the candidate's next term; everything else tells our own.
+        # A granted pre-vote has the candidate's next term; every other response has ours.
         term = request.term if granted else self.term
         about = request.pre_vote, request.context
         claim = request.claim if self.kinship.includes(request.claim) else 0
-        # To say that one would vote promises nothing, so it does not wait for the disk.
+        # A pre-vote is not binding, so it need not wait for the disk.
         outbox = self._messages if request.pre_vote and self._settled else self._after_persist
         has_log = self.log.last_index > 0 and not request.last_log_index
         outbox.append(
@@ -568,7 +579,7 @@ class RaftCore:
     def _learn(self, response: VoteResponse) -> None:
         self.kinship.confirm(response.claim)
         self._bootstrap.record(response.sender, has_log=response.has_log)
-        # The others have voted long ago, and C, which stood still, answers now: nobody had to wait for it.
+        # Once there is a leader, a late response (from a paused node, say) has not delayed any election.
         if self.leader is None:
             self._timer.measure(response.context)
 
@@ -578,7 +589,7 @@ class RaftCore:
             self._settle_peer(response.sender)
             return
         asked = Role.PRE_CANDIDATE if response.pre_vote else Role.CANDIDATE
-        # A pre-vote that was granted for another term than the next is an old answer.
+        # A pre-vote granted for any term but the next is stale.
         current = not (response.pre_vote and response.granted) or response.term == self.term + 1
         if self.role is asked and current:
             self._bootstrap.settle(response.sender)
@@ -596,15 +607,16 @@ class RaftCore:
             self.promises.counts(request)
         log, answer = self.log, match_entries(self.log, request)
         if answer is None:
-            self.refusals.add(request.sender, "has other entries of the same terms: one of the two logs is made up")
+            self.refusals.add(request.sender, "sent entries that differ from local ones with the same index and term")
             return
         if self.newcomer:
-            # It may have voted in this term, and forgotten: if not for this leader, then for nobody who can still win.
+            # This node may have voted in this term and lost the record. Vote for the winner, so that it cannot vote
+            # again.
             self.vote = self.vote or request.sender
             self.newcomer = request.admitted_log != log.log_id and request.sender not in self.config.trusted
         outbox = self._after_persist
         if answer["success"] and not request.entries and self._settled and not log.installing:
-            # A leader that hears nothing steps down: that this node is there must not wait for a slow disk.
+            # A heartbeat response must not wait for a slow disk, or the leader would fail its quorum check.
             answer["match"] = min(answer["match"], log.stable)
             outbox = self._messages
         self._answer_append(request, outbox, **answer)
@@ -639,15 +651,14 @@ class RaftCore:
         if response.sender == self.transferee:
             self._finish_transfer(response.sender)
 
-    # --- the leader's work -----------------------------------------------------------------------
+    # --- leader ----------------------------------------------------------------------------------
 
     def _maybe_commit(self) -> None:
-        """Commit what a majority has, if it is of this term (§5.4.2); what is before it is committed with it."""
+        """Advance the commit index to the highest entry of this term that a majority has stored (§5.4.2)."""
         log = self.log
         index = self.electorate.stored()
-        # Figure 8: S1, leader of term 4, has brought its entry of term 2 to a majority. S5's log ends in term 3, which
-        # is newer: S5 can be elected without S1 and replace that entry everywhere. Only once an entry of term 4 is on
-        # a majority as well, no such log can win any more.
+        # Figure 8: an entry of an earlier term can still be overwritten although a majority has it. It is safe only
+        # once an entry of the current term is on a majority too.
         if index <= log.commit or log.term(index) != self.term:
             return
         for entry in log.slice(log.commit + 1, index):
@@ -659,18 +670,18 @@ class RaftCore:
             self._after_membership(log.membership)
 
     def _after_membership(self, membership: Membership) -> None:
-        """The latest membership is committed: end a joint one, or step down if it is without this node (§6)."""
+        """Handle a committed membership: leave a joint one, or step down if this node is no longer a voter (§6)."""
         if membership.joint:
             self._append(b"", membership.leave_joint())
         elif self.id not in membership.voters:
             self.tell_commit()
-            self._flush()  # the others learn of it before this node falls silent
+            self._flush()  # send the commit index before stepping down
             self._become_follower(self.term, None)
 
     def _begin_reads(self) -> None:
-        """Start a round for the reads that came since the last, or answer them from the lease."""
-        # What was committed before the question is not above this commit index, if this node leads now; a round that
-        # begins after the question proves that it does. One round serves all the reads that came since the last.
+        """Start a heartbeat round for the new reads, or confirm them from the lease."""
+        # If this node is still the leader, its commit index covers everything committed before the read. A heartbeat
+        # round that starts after the read proves that it is. One round serves all pending reads.
         tokens, self._reads.fresh = self._reads.fresh, []
         lease = self.config.lease_reads and not self._lease_lost
         lease = lease and self._rounds.lease_holds(self.electorate.answered(self._rounds.number), self.now)
@@ -686,29 +697,29 @@ class RaftCore:
             self._lease_lost = True  # voters will not respect the lease in the election that follows
 
     def _send_heartbeats(self) -> None:
-        """Ask every member whether this node still leads; the answer also tells whether requests were lost."""
+        """Send a heartbeat round. The responses confirm leadership and reveal lost requests."""
         self._since_heartbeat = 0
         self._messages += self._replicator.heartbeats(self._rounds.begin(self.now))
 
     def _flush(self) -> None:
-        """Send each member what it may have now."""
+        """Send each member what its window allows."""
         self._dirty = False
         self._messages += self._replicator.appends(self._rounds.number)
 
     def tell_commit(self) -> None:
-        """Have the others told at once of what is committed: else the next entries do it, or the next tick but one."""
+        """Send the commit index to the followers now, instead of with the next entries or within two ticks."""
         self._dirty |= self._replicator.fall_due(at_once=True)
 
     # --- results out -----------------------------------------------------------------------------
 
     @property
     def hard_state(self) -> HardState:
-        """What has to be durable now, beside the log."""
+        """The current term and vote, which must be persisted."""
         return HardState(self.term, self.vote, self.newcomer)
 
     @property
     def has_ready(self) -> bool:
-        """Whether :meth:`ready` has something to do."""
+        """Whether :meth:`ready` would return any work."""
         return bool(
             self._dirty
             or self._messages
@@ -720,7 +731,7 @@ class RaftCore:
 
     @property
     def _settled(self) -> bool:
-        """Whether term and vote are durable as they are."""
+        """Whether the current hard state is durable."""
         durable = self._durable
         return self.term == durable.term and self.vote == durable.vote and self.newcomer is durable.newcomer
 
@@ -728,7 +739,7 @@ class RaftCore:
         return self.log.unstable or not self._settled
 
     def ready(self) -> Ready:
-        """Hand out what has to be done now; see :class:`Ready` for the order."""
+        """Return the pending work. :class:`Ready` describes the order in which to do it."""
         if self._reads.fresh:
             self._begin_reads()
         if self._dirty:
@@ -747,7 +758,7 @@ class RaftCore:
         return Ready(now if now != self._durable else None, entries, snapshot, *rest)
 
     def advance(self) -> None:
-        """Take note that what the last Ready had to persist is durable. Its later messages may be sent from now on."""
+        """Report that the last ``Ready`` has been persisted, so that its ``messages_after_persist`` may be sent."""
         if self._persisting is None:
             return
         self._durable, self._persisting = self._persisting, None
@@ -758,7 +769,7 @@ class RaftCore:
             self._count_vote(self.id, granted=True)
 
     def status(self) -> CoreStatus:
-        """Return what this node knows."""
+        """Return this node's role, term, log indexes and membership."""
         matches = {peer: progress.match for peer, progress in self.progress.items()}
         log = self.log
         return CoreStatus(

@@ -1,4 +1,4 @@
-"""Reads that wait until the leader has heard that it still leads (thesis §6.4), and the lease (§6.4.1)."""
+"""Linearizable reads: the ReadIndex queue (thesis §6.4) and the leader lease (§6.4.1)."""
 
 from __future__ import annotations
 
@@ -8,54 +8,54 @@ from orbit_net._cluster.raft.core.messages import ReadState
 
 
 class ReadQueue:
-    """Reads in the order they came, each with the round of heartbeats that has to be answered by a majority."""
+    """Pending reads in arrival order, each with the heartbeat round that a majority must acknowledge."""
 
     def __init__(self) -> None:
-        self._early: list[int] = []  # came before anything of this term was committed
+        self._early: list[int] = []  # arrived before this term's first commit
         self.fresh: list[int] = []
-        """Those that wait for the next round to begin."""
+        """Reads that wait for the next heartbeat round to start."""
         self._waiting: deque[tuple[int, int, int]] = deque()  # token, index, round
         self.answers: list[ReadState] = []
-        """What is to be handed out."""
+        """Results that have not been passed to the driver yet."""
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     def ask(self, token: int, *, early: bool) -> None:
-        """Take a read in; while it is ``early``, it waits for :meth:`begin_term`."""
+        """Queue a read. An ``early`` one is held until :meth:`begin_term`."""
         (self._early if early else self.fresh).append(token)
 
     def begin_term(self) -> None:
-        """An entry of this term is committed: now the leader knows all that is."""
+        """Release the early reads: an entry of this term is committed, so the commit index is current."""
         self.fresh += self._early
         self._early = []
 
     def add(self, token: int, index: int, round_: int) -> None:
-        """Let a read wait for ``round_``; it sees everything up to ``index``."""
+        """Assign a read to heartbeat round ``round_``, with ``index`` as its read index."""
         self._waiting.append((token, index, round_))
 
     def confirm(self, round_: int) -> None:
-        """Answer the reads up to this round."""
-        # Rounds only rise, so those that were asked first are confirmed first.
+        """Confirm all reads up to and including ``round_``."""
+        # Round numbers only increase, so the queue is sorted by round.
         while self._waiting and self._waiting[0][2] <= round_:
             token, index, _ = self._waiting.popleft()
             self.answers.append(ReadState(token, index))
 
     def fail(self) -> None:
-        """Answer all with no: leadership is lost."""
+        """Fail all reads, because leadership was lost."""
         tokens = *(token for token, _, _ in self._waiting), *self._early, *self.fresh
         self.answers += [ReadState(token, None) for token in tokens]
         self._waiting.clear()
         self._early, self.fresh = [], []
 
     def take(self) -> tuple[ReadState, ...]:
-        """Hand out the answers."""
+        """Return and clear the results."""
         answers, self.answers = tuple(self.answers), []
         return answers
 
 
 class Rounds:
-    """When each round of heartbeats was sent, as far back as a lease can reach."""
+    """The send times of the heartbeat rounds within the lease duration."""
 
     def __init__(self, lease_ticks: int) -> None:
         self.number = 0
@@ -64,7 +64,7 @@ class Rounds:
         self._sent: deque[tuple[int, float]] = deque()  # round, time
 
     def begin(self, now: float) -> int:
-        """Begin a round at ``now``, in ticks, and return its number."""
+        """Start a round at ``now``, in ticks, and return its number."""
         self.number += 1
         self._sent.append((self.number, now))
         while self._sent[0][1] <= now - self._lease_ticks:
@@ -72,11 +72,10 @@ class Rounds:
         return self.number
 
     def lease_holds(self, answered: int, now: float) -> bool:
-        """Whether a majority answered round ``answered``, or a later one, so lately that nobody else can be elected.
+        """Return whether round ``answered``, acknowledged by a majority, is recent enough to exclude another leader.
 
-        Followers refuse to vote for ``lease_ticks`` after they heard the leader; that was after the round was sent.
-        Two ticks are kept as a margin: a follower's next tick may come right after the message, and its clock may run
-        faster, by one in ``lease_ticks``.
+        Followers deny votes for ``lease_ticks`` after a heartbeat. The margin is two ticks: a follower's next tick may
+        come directly after the message, and its clock may be faster by one part in ``lease_ticks``.
         """
         for number, sent in self._sent:
             if number >= answered:

@@ -1,19 +1,20 @@
-"""What no honest node says, and is refused whoever says it."""
+"""Rejection and counting of Raft messages that no correct node can have sent."""
 
 from __future__ import annotations
 
 from typing import Final
 
 FURTHEST: Final = 2**32
-"""How much further than this node's a term may be: one that stands without pre-vote four times a second, as those of
-Orbit-RS do, needs 34 years alone for so many."""
+"""Maximum jump of the term. A node without pre-vote, such as Orbit-RS, that campaigns four times a second needs 34
+years to get this far ahead.
+"""
 
 HIGHEST: Final = 2**62
-"""Terms and indexes stay below it, whatever happens: there has to be a next one."""
+"""Upper bound on terms and indexes, so that they can always be incremented."""
 
 
 class RejectedMessages:
-    """Counts them; ``last`` says what the last one was."""
+    """Counts invalid messages. ``last`` describes the latest one."""
 
     __slots__ = ("count", "last")
 
@@ -22,22 +23,22 @@ class RejectedMessages:
         self.last = ""
 
     def add(self, sender: str, reason: str) -> None:
-        """Take note of one."""
+        """Record an invalid message."""
         self.count += 1
         self.last = f"{sender} {reason}"
 
     def leaps(self, sender: str, term: int, own: int, *, forsaken: bool) -> bool:
-        """Whether a node of the term ``own`` refuses to go on to ``term``, because it is too far away.
+        """Return whether ``term`` is too far ahead of ``own`` to adopt, and record it if so.
 
-        One mad node must not take the others along, nor use up the terms. But where they are ``forsaken``, and may have
-        no majority without it, they do follow it: half of the terms are left then.
+        One faulty node must not exhaust the cluster's terms. After a long time without a leader (``forsaken``), the
+        quorum may depend on that node, so its term is adopted if at least half of the range remains.
         """
         if term - own <= FURTHEST and term < HIGHEST:
             return False
         if forsaken and term < HIGHEST // 2:
             return False
-        self.add(sender, f"speaks of term {term}, and this node is in {own}")
+        self.add(sender, f"sent term {term}, but the local term is {own}")
         return True
 
     def __repr__(self) -> str:
-        return f"<Refusals: {self.count}>"
+        return f"<RejectedMessages: {self.count}>"

@@ -1,4 +1,4 @@
-"""What a leader knows about one other log, and how fast it may send to it."""
+"""The leader's view of its followers: replication progress, flow control and quorum tracking."""
 
 from __future__ import annotations
 
@@ -21,30 +21,30 @@ if TYPE_CHECKING:
 
 
 _SNAPSHOT_TIMEOUTS: Final = 20
-"""Election timeouts without a word of a snapshot; a transport that sees it fail says so earlier."""
+"""Election timeouts after which a snapshot without progress counts as lost. The transport can report it sooner."""
 
 
 class Replication(Enum):
-    """How entries go to a member.
+    """The replication state of a follower.
 
     PROBE ──acknowledged──▶ REPLICATE
       ▲ ◀──rejected, unreachable──┘ │
-      └──installed, unreachable── SNAPSHOT ◀──what it needs is compacted── (either)
+      └──installed, unreachable── SNAPSHOT ◀──next entry is compacted── (either)
     """
 
     PROBE = "probe"
-    """One request at a time, to find where the logs agree."""
+    """One request at a time, to find the match index."""
     REPLICATE = "replicate"
-    """A window of requests, sent before the earlier ones are answered."""
+    """Requests are pipelined, up to the window."""
     SNAPSHOT = "snapshot"
-    """Nothing, until the snapshot is installed."""
+    """No entries are sent until the snapshot is installed."""
 
 
 class Progress:
-    """The state of one member in the eyes of the leader.
+    """The leader's record of one follower.
 
-    Invariants: ``0 <= match < next``; entries up to ``match`` are durable at the member. ``window`` is the number of
-    requests with entries that may be unanswered.
+    Invariants: ``0 <= match < next``, and entries up to ``match`` are durable on the follower. ``window`` is the
+    maximum number of unacknowledged requests with entries.
     """
 
     __slots__ = (
@@ -72,27 +72,27 @@ class Progress:
         self.window = window
         self.state = Replication.PROBE
         self.active = False
-        """Whether anything was heard since the last look (check-quorum)."""
+        """Whether the follower has responded since the last quorum check."""
         self.heard = 0
-        """Up to where a member said yes that promises nothing: it decides what is sent next, and nothing else."""
+        """The last index acknowledged by a logless follower. It only determines what is sent next."""
         self.acked = 0
-        """The last round of heartbeats that the member has answered."""
+        """The last heartbeat round that the follower has acknowledged."""
         self.sent_commit = 0
         self.inflight: deque[int] = deque()
-        """The last index of each unanswered request with entries, rising; at most one while probing."""
+        """The last index of each unacknowledged request, ascending. At most one while probing."""
         self.pending_snapshot = 0
         self.stuck = 0
-        """Ticks since the snapshot was sent, or was known to be on its way."""
+        """Ticks since the snapshot was sent or last reported as in progress."""
         self.log_id = 0
-        """Which log all this is about; 0 before it has answered."""
+        """The ID of the follower's log, or 0 before its first response."""
         self.gone: frozenset[int] = frozenset()
-        """The logs that the member had before, and has lost."""
+        """IDs of the follower's earlier, lost logs."""
         self.admitted = False
-        """Whether the word of that log counts."""
+        """Whether the follower counts towards quorums."""
         self.proof = 0
-        """The first entry that was appended after that log was heard."""
+        """The index of the first entry appended after the leader learned this log ID."""
         self.told = False
-        """Whether the member knows that."""
+        """Whether the follower knows that it is admitted."""
 
     @property
     def paused(self) -> bool:
@@ -102,9 +102,9 @@ class Progress:
         return self.state is Replication.SNAPSHOT or bool(self.inflight)
 
     def identify(self, log_id: int, next_entry: int, *, newcomer: bool) -> bool:
-        """Take note of which log has answered; return False for a late answer of one that is gone.
+        """Record the log ID of a response. Returns False for a delayed response from a lost log.
 
-        Nothing is known of a new log, whatever the one before had acknowledged. 0 is an answer that does not say.
+        A new log ID resets all progress. 0 means that the response has no ID.
         """
         if log_id in (0, self.log_id):
             return True
@@ -119,7 +119,7 @@ class Progress:
         return True
 
     def admit(self, *, told: bool) -> None:
-        """Count the member's word from now on; unless it was told so, the next request does that, and is due now."""
+        """Count the follower towards quorums. Unless ``told``, schedule a request that notifies it."""
         if not (told or self.admitted):
             self.sent_commit = -1
         self.admitted = True
@@ -127,27 +127,27 @@ class Progress:
 
     @property
     def admitted_log(self) -> int:
-        """What a request has to say about that."""
+        """The value of ``admitted_log`` for the next request."""
         return self.log_id if self.admitted and not self.told else 0
 
     def sent(self, last_index: int) -> None:
-        """Take note of a request with entries up to ``last_index``."""
+        """Record a sent request with entries up to ``last_index``."""
         self.inflight.append(last_index)
         if self.state is Replication.REPLICATE:
             self.next = last_index + 1
 
     def sent_snapshot(self, index: int) -> None:
-        """Take note of a snapshot on its way."""
+        """Record that a snapshot at ``index`` is being sent."""
         self.state = Replication.SNAPSHOT
         self.inflight.clear()
         self.pending_snapshot = index
         self.stuck = 0
 
     def acknowledge(self, match: int) -> bool:
-        """Take note that the logs agree up to ``match``; return whether that is news."""
+        """Record that the logs match up to ``match``, and return whether the match index advanced."""
         if match < self.match:
-            return False  # answers overtake each other; what was durable once stays so
-        news = match > self.match
+            return False  # a reordered response
+        advanced = match > self.match
         self.match = match
         self.heard = 0
         if self.state is Replication.PROBE or (self.state is Replication.SNAPSHOT and match >= self.pending_snapshot):
@@ -159,12 +159,12 @@ class Progress:
             while self.inflight and self.inflight[0] <= match:
                 self.inflight.popleft()
         else:
-            # An older request was answered while the snapshot travels: it is still needed.
+            # The response is to an older request, so the snapshot is still needed.
             self.next = max(self.next, match + 1)
-        return news
+        return advanced
 
     def follow(self, index: int) -> None:
-        """Take note of a yes up to ``index`` that promises nothing: send on, and count nothing."""
+        """Record a logless follower's acknowledgement up to ``index``: keep sending, but do not count it."""
         self.heard = max(self.heard, index)
         if self.state is Replication.PROBE:
             self.state = Replication.REPLICATE
@@ -174,14 +174,13 @@ class Progress:
             self.inflight.popleft()
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """Take note that the log differs at ``rejected`` and may agree at ``hint``; return whether that was current."""
+        """Record a rejection at ``rejected`` with a match ``hint``. Returns False if the rejection is stale."""
         if self.state is Replication.REPLICATE:
             if rejected <= self.match:
-                return False  # a delayed answer: what it denies was acknowledged since
+                return False  # delayed: that index has since been acknowledged
             self.probe()
             return True
-        # While probing, one request is out, and a refusal of any other place is an answer to an earlier one: to step
-        # back for it again would send what the member has long had.
+        # While probing, only one request is outstanding, so a rejection of any other index is stale.
         if self.state is Replication.SNAPSHOT or rejected != self.next - 1:
             return False
         self.next = max(min(rejected, hint + 1), self.match + 1)
@@ -189,14 +188,14 @@ class Progress:
         return True
 
     def probe(self) -> None:
-        """Look for the place where the logs agree again, from what is known for certain."""
+        """Return to probing, from the last acknowledged index."""
         self.next = max(self.match, self.heard) + 1
         self.state = Replication.PROBE
         self.inflight.clear()
         self.pending_snapshot = 0
 
     def give_up_snapshot(self, election_ticks: int) -> bool:
-        """Let one tick pass; return whether a snapshot was on its way for so long that it is taken for lost."""
+        """Advance by one tick, and return whether the pending snapshot has timed out."""
         if self.state is not Replication.SNAPSHOT:
             return False
         self.stuck += 1
@@ -211,7 +210,7 @@ class Progress:
 
 
 class ProgressTracker:
-    """What the leader ``node`` knows in its reign, which begins with the next entry of ``log``. Pure, as all here."""
+    """Quorum decisions over the followers' progress, for one term of the leader ``node``."""
 
     __slots__ = ("_config", "_log", "_node", "_progress", "_promises", "_refusals", "start")
 
@@ -226,7 +225,7 @@ class ProgressTracker:
     ) -> None:
         self._node = node
         self.start = log.last_index + 1
-        """The first entry of its own."""
+        """The index of the first entry of this term."""
         self._log = log
         self._progress = progress
         self._promises = promises
@@ -236,27 +235,27 @@ class ProgressTracker:
     # --- majorities ------------------------------------------------------------------------------
 
     def stored(self) -> int:
-        """Return the last index that a majority has on its disks."""
+        """Return the highest index that a majority has persisted."""
         matches = {peer: progress.match for peer, progress in self._progress.items() if progress.admitted}
-        # The leader writes while the others do (thesis §10.2.1): its own copy counts when it is on its disk.
+        # The leader writes in parallel with its followers (thesis §10.2.1), so its copy counts once it is stable.
         matches[self._node] = self._log.stable
         return quorum.agreed(self._log.membership, matches)
 
     def answered(self, latest: int) -> int:
-        """Return the last round of heartbeats that a majority has answered; the leader itself has the ``latest``."""
+        """Return the last heartbeat round that a majority has acknowledged. The leader counts as ``latest``."""
         answered = {peer: progress.acked for peer, progress in self._progress.items() if progress.admitted}
         answered[self._node] = latest
         return quorum.agreed(self._log.membership, answered)
 
     def is_heard(self) -> bool:
-        """Whether a majority has answered since this was asked last (thesis §6.2)."""
+        """Return whether a majority has responded since the previous call (check-quorum, thesis §6.2)."""
         heard = {peer for peer, progress in self._progress.items() if progress.active}
         for progress in self._progress.values():
             progress.active = False
         return self._agree(heard)
 
     def _agree(self, members: set[str]) -> bool:
-        """Whether ``members`` and the leader are enough to decide, though some of them may be newcomers."""
+        """Return whether ``members`` and the leader form a quorum, discounting newcomers."""
         votes = dict.fromkeys(members | {self._node}, True)
         counted = self._promises.weigh(votes, self._log.voters)
         return quorum.verdict(self._log.membership, counted) is Verdict.WON
@@ -264,32 +263,31 @@ class ProgressTracker:
     # --- newcomers -------------------------------------------------------------------------------
 
     def hear(self, response: AppendEntriesResponse) -> bool:
-        """Take note of which log a member has, and whether its word counts.
+        """Record a follower's log ID and whether it counts towards quorums.
 
-        Returns False for an answer that is late, or about entries that there are not.
+        Returns False if the response is stale or acknowledges entries that do not exist.
         """
         progress = self._progress[response.sender]
         last = self._log.last_index
         if response.match > last:
-            self._refusals.add(response.sender, f"has {response.match} entries, and its leader has {last}")
+            self._refusals.add(response.sender, f"acknowledged index {response.match}, but the log ends at {last}")
             return False
         if progress.told and response.log_id == progress.log_id and not response.newcomer:
-            return True  # as nearly always: nothing is new about it
+            return True  # the common case
         if not progress.identify(response.log_id, last + 1, newcomer=response.newcomer):
             return False
-        # Where this leader is the first of all, nobody else can have heard a promise of a log that is new to it.
+        # Under the cluster's first leader, a new log cannot have replaced one that acknowledged anything earlier.
         if not response.newcomer or (self.start == 1 and not progress.gone):
             progress.admit(told=not response.newcomer)
         self._promises.update(response.sender, newcomer=not progress.admitted)
         return True
 
     def admit_newcomers(self) -> bool:
-        """Count the word of those who have caught up; return whether another entry is needed to find out.
+        """Admit the newcomers that have caught up. Returns whether a new entry is needed to decide.
 
-        B and N have committed an entry that A lacks, and N loses its disk: with its vote, A would be elected. Or N has
-        promised its vote to A, and forgets that it must not follow this leader any more. So there has to be an entry
-        that was appended after the new log was heard, that a majority without N has, and N too. Whoever lacks it is not
-        elected: those refuse, and so does N. And whoever has it lacks nothing that N may have forgotten.
+        A node N that lost its disk may have lost an entry that it helped to commit, or a vote for a newer leader. So N
+        is admitted only once an entry appended after its new log was seen is stored both on N and on a majority without
+        N. Any node that lacks this entry cannot be elected, and any node that has it also has all that N lost.
         """
         for peer in self._promises.newcomers:
             progress = self._progress.get(peer)
@@ -304,19 +302,19 @@ class ProgressTracker:
                 self._promises.update(peer, newcomer=False)
         return False
 
-    # --- changes of the members ------------------------------------------------------------------
+    # --- membership changes ----------------------------------------------------------------------
 
     @property
     def obstacle(self) -> str | None:
-        """Why the members must not change now, or None (thesis §4.1 and its erratum)."""
+        """The reason why a membership change is not allowed now, or None (thesis §4.1 and its erratum)."""
         log = self._log
         if log.commit < self.start:
-            return "nothing of this term is committed yet"
+            return "the leader has not yet committed an entry in its term"
         pending = log.membership_index > log.commit or log.membership.joint
-        return "the last change of the members is not committed yet" if pending else None
+        return "the previous membership change is not committed yet" if pending else None
 
     def has_caught_up(self, peer: str) -> bool:
-        """Whether a member has about everything that the leader has, and its word counts."""
+        """Return whether a member is admitted and at most one batch behind the leader."""
         progress = self._progress.get(peer)
         if progress is None or not progress.admitted or progress.state is not Replication.REPLICATE:
             return False
@@ -324,7 +322,7 @@ class ProgressTracker:
 
 
 class Replicator:
-    """The leader ``node`` of ``term``: what each member in ``progress`` may be sent now. Pure, as the core is."""
+    """Builds the AppendEntries and InstallSnapshot requests of the leader ``node`` in ``term``."""
 
     __slots__ = ("_config", "_due", "_log", "_node", "_progress", "_seen", "_term")
 
@@ -337,25 +335,23 @@ class Replicator:
         self._progress = progress
         self._config = config
         self._seen = 0  # the commit index at the last tick
-        self._due = 0  # one that every member has to know by now
+        self._due = 0  # the commit index that followers must be sent now
 
     def fall_due(self, *, at_once: bool = False) -> bool:
-        """Have the members told of what is committed, if entries have not told them; return whether there is news.
+        """Schedule sending the commit index, and return whether it advanced. Call this at each tick.
 
-        To be called at each tick: what was committed by the last one is due. A commit is no use to anybody but the
-        state machines of the others. Told at once, it would cost as many messages as the entry did, and where one entry
-        follows the other the next one says the same.
+        The commit index is normally sent one tick late. Sending it immediately would double the number of messages, and
+        under load the next entries carry it anyway.
         """
         before, commit = self._due, self._log.commit
         self._due, self._seen = commit if at_once else self._seen, commit
         return self._due > before
 
     def heartbeats(self, round_: int) -> Iterator[Message]:
-        """Yield a request without entries for every member, of the round ``round_``.
+        """Yield a heartbeat of round ``round_`` for every member, regardless of its window.
 
-        It goes out whatever the member's window is: to be heard is what keeps it from an election. It names the entry
-        before what is sent next, so that a member that lost what was sent ahead says so in its answer. While a snapshot
-        is on its way, or what it would name is compacted, it names the beginning of the log, where all logs agree.
+        Its previous index is the last entry sent, so a follower that missed pipelined entries rejects it. If that entry
+        is compacted or a snapshot is pending, the previous index is 0, which always matches.
         """
         log = self._log
         for peer, progress in self._progress.items():
@@ -363,24 +359,23 @@ class Replicator:
             term = None if progress.state is Replication.SNAPSHOT else log.term(prev)
             if term is None:
                 if progress.state is not Replication.SNAPSHOT:
-                    # What was sent last is compacted, so no heartbeat can find out whether it was lost. Nobody has to
-                    # know: what comes after it takes a snapshot in any case.
+                    # The last entry sent is compacted, so a heartbeat cannot check it. The follower needs a snapshot.
                     progress.probe()
                 prev = term = 0
-            # Not further than ``prev``: behind it the member may have what another leader left, which is not committed.
+            # Commit only up to ``prev``: beyond it, the follower may have uncommitted entries of another leader.
             commit = min(log.commit, prev)
             yield AppendEntriesRequest(
                 self._term, self._node, peer, prev, term, (), commit, round_, progress.admitted_log
             )
 
     def appends(self, round_: int) -> Iterator[Message]:
-        """Yield everything that the members' windows have room for: entries, a commit index that is due, a snapshot."""
+        """Yield all that the followers' windows allow: entries, a due commit index, or a snapshot."""
         for peer, progress in self._progress.items():
             while not progress.paused:
                 message = self._next(peer, progress, round_)
                 if message is not None:
                     yield message
-                # Entries come in several requests; a commit index or a snapshot is said once.
+                # Only entries can need further requests.
                 if not (isinstance(message, AppendEntriesRequest) and message.entries):
                     break
 
@@ -391,7 +386,7 @@ class Replicator:
         if term is None:
             return self._snapshot(peer, progress, round_)
         entries = log.batch(progress.next, self._config.max_entries, self._config.max_bytes)
-        # That it is there at all, a member hears by heartbeats.
+        # Nothing to send; heartbeats maintain leadership.
         if not entries and progress.sent_commit >= self._due:
             return None
         progress.sent_commit = log.commit
@@ -402,7 +397,7 @@ class Replicator:
         )
 
     def _snapshot(self, peer: str, progress: Progress, round_: int) -> Message | None:
-        """What the member needs next is compacted (§7). One that does not answer is not sent snapshots."""
+        """Return a snapshot for a follower whose next entry is compacted (§7), or None if it is not responding."""
         if not progress.active:
             return None
         snapshot = self._log.snapshot

@@ -1,4 +1,4 @@
-"""Where a node of Raft keeps its term, its vote, its log and its snapshots: in memory, or on a disk."""
+"""Storage of a Raft node's term, vote, log and snapshots, in memory or on disk."""
 
 from orbit_net._cluster.raft.storage.disk import DurableStorage
 from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage

@@ -1,4 +1,4 @@
-"""Storage on disk: one log of records, in which a checkpoint is a snapshot."""
+"""Durable Raft storage on a write-ahead log, whose checkpoints hold the snapshots."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 _logger: Final = logging.getLogger("orbit_net.raft")
 
 _ADVICE: Final = (
-    "The other nodes have what it had: start this one with node.replace_damaged = true (replace_damaged=True of a "
-    "DurableStorage). Do not use an older copy of the directory: it lacks votes and entries, and others would lose "
-    "theirs by it"
+    "To recover it from the other nodes, start this node with node.replace_damaged = true (or DurableStorage's "
+    "replace_damaged=True). Do not restore an older copy of the directory: it lacks votes and entries, which can make "
+    "the cluster lose committed data"
 )
 _MIGRATED_BATCH: Final = 256
 """Entries that a migration appends with one sync."""
@@ -51,19 +51,23 @@ _MIGRATED_BATCH: Final = 256
 
 @set_module("orbit_net.raft")
 class DurableStorage:
-    """Keeps the state of one node in ``directory``, which is made, and locked against a second process.
+    """Raft storage in a write-ahead log on disk.
 
-    It is a :class:`~orbit_net._cluster.wal.RecordLog`: what was acknowledged comes back whole, or :meth:`load` raises
-    :class:`StorageDamaged` and says what to do. The first error of the disk ends the storage: after a failed sync
-    nobody knows what the disk holds, so every later call raises :class:`StorageError`.
+    Acknowledged data is recovered completely, or :meth:`load` raises :class:`StorageDamaged` with a remedy. After the
+    first disk error every call raises :class:`StorageError`, because the disk contents are unknown after a failed sync.
 
-    A directory of format 1 is migrated by the first :meth:`load`; its files are kept in the subfolder ``format-1``. One
-    with a newer format, or with unknown files and no log, is refused with :class:`StorageError` and left unchanged.
+    The first :meth:`load` migrates a directory of format 1 and keeps its files in the subfolder ``format-1``. A
+    directory with a newer format, or with unknown files and no log, is rejected with :class:`StorageError` and left
+    unchanged.
 
-    With ``replace_damaged`` a damaged log is put aside (its files stay, as ``damaged-N-…``) and the node begins again:
-    it gets everything from the others, and does not count until it has it. A cluster that has lost a majority of its
-    logs at once has lost entries. ``files`` and ``random`` are for simulations. ``sync`` is deprecated: it is called
-    with a file descriptor in place of ``fsync``.
+    Args:
+        directory: The data directory. It is created if missing and locked against other processes.
+        replace_damaged: Rename a corrupt log to ``damaged-N-…`` and start empty. The node then catches up from the
+            others and does not count towards quorums until it has. If a majority does this at the same time, entries
+            are lost.
+        files: The file system interface, for simulations.
+        random: Source of the log ID, for simulations.
+        sync: Deprecated. Called with a file descriptor instead of ``fsync``.
     """
 
     blocking = True
@@ -87,19 +91,19 @@ class DurableStorage:
         self._log = RecordLog(directory, advice=_ADVICE, files=self._files, random=random)
         self._migration = Migration(self._log.path, self._files)
         self._hard_state = HardState()
-        self._places: deque[tuple[int, int]] = deque()  # batches that have entries, and the last index of each
-        self._switch = Lock()  # a snapshot of this node's own may be written while others are persisted
+        self._batches: deque[tuple[int, int]] = deque()  # batch number and last index of each batch with entries
+        self._switch = Lock()  # compaction runs concurrently with persist()
         self.snapshot = Snapshot()
         self.syncs = 0
-        """How often something was appended: entries divided by this is the batching."""
+        """The number of appends, each with one sync. Entries divided by this is the mean batch size."""
 
     @property
     def directory(self) -> Path:
-        """Where it keeps everything."""
+        """The data directory."""
         return self._log.path
 
     def load(self) -> Recovered:
-        """Read everything, cut what a crash has torn, and be ready to append. Raises :class:`StorageError`."""
+        """Recover the stored state, discarding a torn final write. Raises :class:`StorageError`."""
         check_folder(self.directory, RAFT, self._files)
         self._migrate()
         try:
@@ -109,7 +113,7 @@ class DurableStorage:
             self.close()
             if not (self._replace_damaged and isinstance(error, StorageDamaged)):
                 raise
-            return self._begin_again(error)
+            return self._replace_damaged_log(error)
 
     def _migrate(self) -> None:
         """Convert a directory of format 1, or finish a conversion that was interrupted."""
@@ -134,7 +138,7 @@ class DurableStorage:
             self._migration.convert(self._import)
         finally:
             self.close()
-        self._places.clear()
+        self._batches.clear()
         self.syncs = 0
 
     def _import(self, originals: Path) -> None:
@@ -143,13 +147,13 @@ class DurableStorage:
         for start in range(0, len(old.entries), _MIGRATED_BATCH):
             self.persist(None, None, old.entries[start : start + _MIGRATED_BATCH])
 
-    def _begin_again(self, damage: StorageDamaged) -> Recovered:
+    def _replace_damaged_log(self, damage: StorageDamaged) -> Recovered:
         path = self._log.path / self._log.set_aside()
-        text = "%s. This node gets everything from the others; its old files are %s*: remove them when you like"
+        text = "%s. This node will catch up from the others; its old files, %s*, can be deleted"
         _logger.warning(text, damage.__cause__, path)
         self._log.load()
-        self._places.clear()
-        # Not an empty storage, which may be given the first members of a new cluster: this one has a past.
+        self._batches.clear()
+        # Mark the storage as used, so that it cannot bootstrap a new cluster.
         self.persist(HardState(newcomer=True), None, ())
         return self._recovered(Snapshot(), ())
 
@@ -164,10 +168,10 @@ class DurableStorage:
             if data:
                 appended = decode_entries(data)
                 if entries:
-                    # A log only grows: what a leader overrode of a follower's (Raft §5.3) is still before it.
+                    # The file is append-only, so entries that a leader overwrote (Raft §5.3) are still in it.
                     del entries[max(0, appended[0].index - entries[0].index) :]
                 entries += appended
-                self._places.append((batch.number, appended[-1].index))
+                self._batches.append((batch.number, appended[-1].index))
         return self._recovered(snapshot, entries)
 
     def _recovered(self, snapshot: Snapshot, entries: Sequence[Entry]) -> Recovered:
@@ -182,36 +186,36 @@ class DurableStorage:
         fields = read_json(head)
         self._hard_state = HardState(**fields["state"])
         membership = decode_membership(fields["membership"].encode()) or Membership()
-        for _ in pieces:  # damage is found now, and not when half of the state is replaced
+        for _ in pieces:  # detect corruption now, not halfway through a restore
             pass
         stored = self._log.stored_checkpoint
         assert stored is not None
         return Snapshot(fields["index"], fields["term"], membership, _StoredData(stored))
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
-        """Store what is given, and return when the disk has it; after one sync, unless there is a snapshot."""
+        """Persist the arguments and return once they are durable. Without a snapshot this takes one sync."""
         if hard_state is not None:
             self._hard_state = hard_state
         if snapshot is not None:
             self._store(snapshot, None)
             with self._switch:
-                self._places.clear()
-            hard_state = None  # the checkpoint has it
+                self._batches.clear()
+            hard_state = None  # the checkpoint includes it
         if hard_state is None and not entries:
             return
         state = b"" if hard_state is None else json.dumps(asdict(hard_state)).encode()
         if entries:
-            with self._switch:  # noted before it is there: what is compacted meanwhile must not take it along
-                self._places.append((self._log.number + 1, entries[-1].index))
+            with self._switch:  # recorded first, so that a concurrent compaction keeps this batch
+                self._batches.append((self._log.number + 1, entries[-1].index))
         self._log.append((state, encode_entries(entries)))
         self.syncs += 1
 
     def compact(self, snapshot: Snapshot, first: int) -> None:
-        """Store the snapshot, and forget what has only entries before ``first``."""
+        """Store the snapshot, and discard batches that have only entries before ``first``."""
         with self._switch:
-            while self._places and self._places[0][1] < first:
-                self._places.popleft()
-            place = self._places[0][0] if self._places else self._log.number + 1
+            while self._batches and self._batches[0][1] < first:
+                self._batches.popleft()
+            place = self._batches[0][0] if self._batches else self._log.number + 1
         self._store(snapshot, place)
 
     def _store(self, snapshot: Snapshot, first: int | None) -> None:
@@ -221,14 +225,14 @@ class DurableStorage:
                 self.snapshot = replace(snapshot, data=_StoredData(stored))
 
     def _pieces(self, snapshot: Snapshot) -> Iterator[bytes]:
-        """Yield what a checkpoint consists of: a head, and the data of the snapshot."""
+        """Yield the records of a checkpoint: a JSON header, then the snapshot data."""
         membership = encode_membership(snapshot.membership).decode()
         head = {"index": snapshot.index, "term": snapshot.term, "membership": membership}
         yield json.dumps({**head, "state": asdict(self._hard_state)}).encode()
         yield from snapshot.data
 
     def close(self) -> None:
-        """Close the files and let other processes in."""
+        """Close the files and release the directory lock."""
         self._log.close()
 
     def __repr__(self) -> str:
@@ -236,7 +240,7 @@ class DurableStorage:
 
 
 class _StoredData:
-    """The data of a snapshot in its checkpoint, behind the head."""
+    """The data of a stored snapshot: the records of its checkpoint after the header."""
 
     def __init__(self, checkpoint: StoredCheckpoint) -> None:
         self._checkpoint = checkpoint

@@ -1,4 +1,4 @@
-"""What a node has to remember, and the storage that forgets it with the process."""
+"""The Raft storage interface and its in-memory implementation."""
 
 from __future__ import annotations
 
@@ -16,59 +16,59 @@ if TYPE_CHECKING:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What storage holds. Entries rise by one; they follow the snapshot, and may begin before its end."""
+    """The state loaded from Raft storage. Entries are consecutive and may overlap the end of the snapshot."""
 
     hard_state: HardState = field(default_factory=HardState)
     snapshot: Snapshot = field(default_factory=Snapshot)
     entries: tuple[Entry, ...] = ()
     empty: bool = True
-    """Whether nothing was ever stored: only then may a node be given its first members."""
+    """Whether nothing was ever stored. Only then is the initial membership applied."""
     log_id: int = 1
-    """A random number above 0 that this storage got when it was empty, by which others notice that it was lost."""
+    """A positive random ID assigned when the storage was created. A change shows peers that the log was lost."""
 
 
 @set_module("orbit_net.raft")
 class Storage(Protocol):
-    """Keeps one node's state. The contract:
+    """The interface that persists one Raft node's state.
 
-    - When a method returns, what it was given survives a crash of the process and of the machine; when it raises
-      :class:`StorageError`, that is not certain, every later call raises too, and the node has to stop.
-    - The effects of a call are seen after a crash in this order, and the last may be missing: hard state, snapshot,
-      entries. Of entries whose writing was interrupted any first part may be there.
-    - What was damaged *before* its end is refused by :meth:`load` with :class:`StorageError`, and never guessed.
+    - When a method returns, its data survives a process or machine crash. When it raises :class:`StorageError`, the
+      outcome is unknown, all later calls raise too, and the node stops.
+    - Data becomes durable in the order hard state, snapshot, entries. After a crash any prefix may be present.
+    - :meth:`load` raises :class:`StorageError` for corruption anywhere but in a torn final write.
 
-    When ``blocking`` is true the calls come from worker threads: one at a time, but :meth:`compact` beside the others.
+    If ``blocking`` is true, the methods are called from worker threads: one at a time, except that :meth:`compact` may
+    run concurrently with the others.
     """
 
     blocking: bool
     snapshot: Snapshot
-    """The last one that is stored. Its data may be read as long as there is no later one."""
+    """The latest stored snapshot. Its data stays readable until a newer one is stored."""
 
     def load(self) -> Recovered:
-        """Return what is stored; called first, once."""
+        """Return the stored state. Called once, before any other method."""
         ...
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
-        """Store what is given. A snapshot replaces all entries; entries replace those at their index and above."""
+        """Persist the arguments. A snapshot replaces all entries; entries replace those at their index and above."""
         ...
 
     def compact(self, snapshot: Snapshot, first: int) -> None:
-        """Store the node's own snapshot; entries before ``first`` may be forgotten.
+        """Store a local snapshot. Entries before ``first`` may then be discarded.
 
-        Its data is drawn once. What it raises is raised, and nothing has changed then.
+        Iterate over its data only once. If that raises, propagate the exception and change nothing.
         """
         ...
 
     def close(self) -> None:
-        """Let go of files; nothing more is stored."""
+        """Release the storage's files. No further calls follow."""
         ...
 
 
 @set_module("orbit_net.raft")
 class MemoryStorage:
-    """Storage for tests, and for clusters that may lose everything when a majority restarts.
+    """Raft storage in memory, for tests and for clusters that may lose their data when a majority restarts.
 
-    ``random`` gives it its id.
+    ``random`` is the source of the log ID.
     """
 
     blocking = False
@@ -81,11 +81,11 @@ class MemoryStorage:
         self._entries: list[Entry] = []
 
     def load(self) -> Recovered:
-        """Return what is stored."""
+        """Return the stored state."""
         return Recovered(self._hard_state, self.snapshot, tuple(self._entries), self._empty, self._log_id)
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
-        """Store what is given."""
+        """Store the hard state, snapshot and entries in memory."""
         self._empty = False
         if hard_state is not None:
             self._hard_state = hard_state
@@ -97,13 +97,13 @@ class MemoryStorage:
             self._entries += entries
 
     def compact(self, snapshot: Snapshot, first: int) -> None:
-        """Store the snapshot and forget the entries before ``first``."""
+        """Store the snapshot and discard the entries before ``first``."""
         self.snapshot = replace(snapshot, data=tuple(snapshot.data))
         if self._entries:
             del self._entries[: max(0, first - self._entries[0].index)]
 
     def close(self) -> None:
-        """Do nothing: what is stored can be loaded again."""
+        """Do nothing. The stored state can be loaded again."""
 
     def __repr__(self) -> str:
         return f"<MemoryStorage term {self._hard_state.term}, {len(self._entries)} entries>"
