@@ -20,7 +20,7 @@ EXAMPLE = re.compile(r"^```sh\npython docs/examples/([\w/.]+)\n```\n\n```text\n(
 EXAMPLES = dict(EXAMPLE.findall((FOLDER / "README.md").read_text("utf-8")))
 """What each program prints."""
 LOST = r"default:\w+ has lost default:\w+, the leader of term \d+\n"
-SLOW = r"default:\w+(: these members have (a new log|caught up)| has no connection to default:\w+ at)\b.*\n"
+SLOW = r"default:\w+(: these members have caught up|: these members started with an empty log| cannot reach Raft peer default:\w+ at)\b.*\n"
 """What a cluster says too on a slow machine: of a node that is reached late, and of the leader that has gone."""
 LOGGED = {
     "key_value_store.py": f"({SLOW})*{LOST}({LOST}|{SLOW})*",

@@ -106,9 +106,7 @@ async def elections(caplog):
         transport = GrpcRaftTransport(nodes[0], {nodes[1]: f"127.0.0.1:{free_ports(1)[0]}"})
         await consensus.start(transport)
         await transport.broadcast_heartbeat(nodes[1:], AppendEntriesRequest(1, "default:a", "default:b", 0, 0))
-        await until(
-            lambda: found(caplog, "… cannot reach Raft peer … at …, retrying: …", least=logging.WARNING)
-        )
+        await until(lambda: found(caplog, "… cannot reach Raft peer … at …, retrying: …", least=logging.WARNING))
 
 
 async def actors(caplog):

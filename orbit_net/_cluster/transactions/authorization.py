@@ -1,4 +1,4 @@
-"""Who may say what of a transaction."""
+"""Authorization of transaction messages: which node may send which message for a transaction."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ Value = TypeVar("Value")
 
 
 _TIMEOUT: Final = 5.0
-"""Seconds that a coordinator has to answer."""
+"""Seconds to wait for a coordinator's response to a status query."""
 _CONCURRENT_CHECKS: Final = 64
-"""Questions that one coordinator is asked at a time: a stranger may name it as often as he likes."""
-_REMEMBERED: Final = 4_096
-"""Coordinators whose log is known; of one that is forgotten it is asked again."""
+"""Maximum concurrent queries to one coordinator. An unauthenticated peer can name it in any number of messages."""
+_CACHE_SIZE: Final = 4_096
+"""Maximum entries in the caches of verified coordinator logs and of callers. An evicted one is verified again."""
 
 
 class _Verification:
@@ -68,26 +68,26 @@ class _Verification:
 
 
 class CoordinatorVerifier:
-    """Asks the coordinator whether a transaction is its own, once for each of its logs.
+    """Verifies with the named coordinator that a transaction is its own, once per decision log.
 
-    A stranger may name any node of the cluster as the coordinator of his transaction. Its participants would change
-    their states for him, or be locked until that node has ended what it has never heard of. The id of its log is a
-    random number that only those hear who take part in its transactions; so who names it need not be asked about again.
+    An unauthenticated peer could name any node as the coordinator of a forged transaction, and so change or lock
+    participants. A decision log's ID is a random number known only to participants of its transactions, so a message
+    that carries a verified log ID needs no further check.
 
-    Nodes of Orbit-RS take the question without an answer, and who coordinates by hand may not be there to be asked.
-    Both name no log, are asked once a minute and connection, and believed. Transactions that arrive on a connection
-    while its query is in progress share that query.
+    Orbit-RS nodes accept the query but do not answer it, and an application that coordinates manually may not be
+    reachable. Neither has a log ID; they are queried once per minute and connection, and then trusted. Transactions
+    that arrive on a connection while its query is in progress share that query.
     """
 
     def __init__(self, node_id: NodeId, sender: TransactionMessageSender | None) -> None:
         self._node_id = node_id
         self._sender = sender
-        self._logs: BoundedDict[NodeId, int] = BoundedDict(_REMEMBERED)
+        self._logs: BoundedDict[NodeId, int] = BoundedDict(_CACHE_SIZE)
         self._asking: Counter[NodeId] = Counter()
         self._pending: dict[tuple[int, NodeId, int], _Verification] = {}  # by connection, coordinator and log
 
     def is_certain(self, caller: Caller, identity: TransactionId) -> bool:
-        """Whether nobody has to be asked."""
+        """Return whether the transaction's log is already verified for this caller."""
         log_id = identity.log_id
         if caller.log_id != log_id and log_id and self._logs.get(identity.coordinator) == log_id:
             caller.log_id = log_id
@@ -96,10 +96,10 @@ class CoordinatorVerifier:
     async def objection(
         self, caller: Caller, identity: TransactionId, coordinator: CoordinatorPort | None
     ) -> str | None:
-        """Return why a transaction cannot be that of its coordinator, or None; ``coordinator`` is that of this node.
+        """Return why the transaction fails verification, or None. ``coordinator`` is the local coordinator.
 
-        Raises :class:`GRPCError` with UNAVAILABLE when a coordinator that has a log cannot be asked: neither could its
-        participants, who would be locked.
+        Raises :class:`GRPCError` with UNAVAILABLE if a coordinator with a log is unreachable, because its participants
+        would otherwise stay locked.
         """
         key = id(caller.peer), identity.coordinator, identity.log_id
         while not self.is_certain(caller, identity):
@@ -126,15 +126,15 @@ class CoordinatorVerifier:
     async def _verify(self, caller: Caller, identity: TransactionId, coordinator: CoordinatorPort | None) -> str | None:
         log_id, node = identity.log_id, identity.coordinator
         if self._asking[node] >= _CONCURRENT_CHECKS:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"{node} is being asked for too many transactions")
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"too many transactions are being verified with {node}")
         self._asking[node] += 1
         try:
             state = await self._ask(identity, coordinator)
         except OrbitError as error:
             if log_id and error.retryable:
-                text = f"{node} cannot be asked whether {identity} is its transaction"
+                text = f"cannot verify {identity}: its coordinator {node} is unreachable"
                 raise GRPCError(Status.UNAVAILABLE, text) from error
-            # It is there, and takes no questions; or it never had a log, and nobody expects it to be there.
+            # The node does not support queries, or has no log and need not be reachable.
             state = None
         finally:
             self._asking[node] -= 1
@@ -159,42 +159,40 @@ class CoordinatorVerifier:
         return reply.state if isinstance(reply, StatusResponse) else None
 
     def __repr__(self) -> str:
-        return f"<Provenance for {self._node_id}, {self._asking.total()} questions>"
+        return f"<CoordinatorVerifier of {self._node_id}, {self._asking.total()} queries>"
 
 
-_BELIEVED: Final = 60.0
-"""Seconds after which a node is looked at again on the same connection: it may belong to the cluster no more."""
-"""Nodes times connections that are known; who is forgotten is looked at again."""
-_AT_A_TIME: Final = 256
-"""Nodes that are looked up in the directory at a time: strangers make up as many as they like."""
+_RECHECK_AFTER: Final = 60.0
+"""Seconds after which a caller is checked again on the same connection, since it may have left the cluster."""
+_CONCURRENT_LOOKUPS: Final = 256
+"""Maximum concurrent directory lookups. An unauthenticated peer can invent any number of node names."""
 
-_NOBODY: Final = Peer(None)
-"""The other end where the program calls the service itself."""
+_LOCAL_PEER: Final = Peer(None)
+"""The peer of a direct, in-process call of the service."""
 
 
 class Caller:
-    """A node as it speaks over one connection.
+    """An authenticated node on one connection.
 
-    ``listed``: it belongs to the cluster. ``log_id`` is that of the last transaction of which the node itself has not
-    denied that it is its own, None before it was asked.
+    ``listed`` is whether it is a cluster member. ``log_id`` is its last verified decision log, or None before the first
+    verification.
     """
 
-    __slots__ = ("listed", "log_id", "node_id", "peer", "until")
+    __slots__ = ("expires", "listed", "log_id", "node_id", "peer")
 
-    def __init__(self, peer: Peer, node_id: NodeId, *, listed: bool, until: float) -> None:
+    def __init__(self, peer: Peer, node_id: NodeId, *, listed: bool, expires: float) -> None:
         self.peer = peer
         self.node_id = node_id
         self.listed = listed
         self.log_id: int | None = None
-        self.until = until
+        self.expires = expires
 
 
 class Callers:
-    """Finds out whether the other end may speak for the node that it names: once a minute and connection.
+    """Authenticates the node that a peer claims to be, once per minute and connection.
 
-    ``gate`` says whether it is certain who that is, and ``resolver`` whether it belongs to the cluster, unless the
-    user's ``security`` does; without either everybody does. ``own`` is this node, whose participants and coordinator
-    speak to each other as to others. ``clock`` gives seconds.
+    ``gate`` verifies the identity. ``resolver`` decides membership, unless ``security`` has its own ``allow`` rule;
+    without either, every node is a member. ``own`` is this node, which is always a member. ``clock`` returns seconds.
     """
 
     def __init__(
@@ -210,22 +208,21 @@ class Callers:
         allowed = security is not None and security.allow is not None
         self._lookup = None if resolver is None or allowed else Lookup(resolver)
         self._clock = clock
-        self._known: BoundedDict[tuple[int, str], Caller] = BoundedDict(_REMEMBERED)
+        self._known: BoundedDict[tuple[int, str], Caller] = BoundedDict(_CACHE_SIZE)
         self._looking = 0
 
     async def find(self, name: str, parse: Callable[[str], NodeId]) -> Caller:
-        """Return who speaks now, and says that it is the node ``name``.
+        """Authenticate the current call's peer as the node ``name``.
 
-        Raises :class:`GRPCError` with PERMISSION_DENIED where it is not certain, and UNAVAILABLE while the directory
-        does not answer.
+        Raises :class:`GRPCError` with PERMISSION_DENIED if that fails, or with UNAVAILABLE if the directory is down.
         """
         peer, now = _peer(), self._clock()
-        key = (id(peer), name)  # nobody else's while the entry holds the peer
+        key = (id(peer), name)  # id(peer) stays unique because the entry keeps the peer alive
         known = self._known.get(key)
-        if known is not None and now < known.until:
+        if known is not None and now < known.expires:
             return known
         node_id = parse(name)
-        reason = self._gate.objection(peer, node_id, known=True)  # the directory is asked for that below
+        reason = self._gate.objection(peer, node_id, known=True)  # membership is checked below
         if reason is not None:
             raise GRPCError(Status.PERMISSION_DENIED, reason)
         try:
@@ -233,36 +230,38 @@ class Callers:
         except GRPCError:
             if known is None:
                 raise
-            listed = True  # it was a minute ago, and nobody says that it is not any more
-        caller = Caller(peer, node_id, listed=listed, until=now + _BELIEVED)
+            listed = True  # keep the previous result while the directory is down
+        caller = Caller(peer, node_id, listed=listed, expires=now + _RECHECK_AFTER)
         if listed:
             if known is not None:
-                caller.log_id = known.log_id or None  # who names no log is asked again
+                caller.log_id = known.log_id or None  # a coordinator without a log ID is verified again
             self._known[key] = caller
         return caller
 
     async def _lists(self, node_id: NodeId) -> bool:
-        """Whether the directory has a node."""
+        """Return whether the directory lists a node."""
         if self._lookup is None or node_id == self._own:
             return True
-        if self._looking >= _AT_A_TIME:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, "too many nodes are being looked up")
+        if self._looking >= _CONCURRENT_LOOKUPS:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, "too many concurrent directory lookups")
         self._looking += 1
         try:
             await self._lookup.resolve_node(node_id)
         except ClusterError:
             return False
         except OrbitError as error:
-            # What is wrong with the directory is nothing for strangers.
-            raise GRPCError(Status.UNAVAILABLE, f"it cannot be said now whether {node_id} is a node") from error
+            # Do not reveal the directory's error to an unauthenticated peer.
+            raise GRPCError(
+                Status.UNAVAILABLE, f"cannot check whether {node_id} is a cluster member; retry later"
+            ) from error
         finally:
             self._looking -= 1
         return True
 
     def known(self, name: str) -> Caller | None:
-        """Return the same if nobody has to be asked for it."""
+        """Return the cached result of :meth:`find`, or None."""
         known = self._known.get((id(_peer()), name))
-        return known if known is not None and self._clock() < known.until else None
+        return known if known is not None and self._clock() < known.expires else None
 
     def __repr__(self) -> str:
         return f"<Callers of {self._own}, {len(self._known)} known>"
@@ -272,27 +271,26 @@ def _peer() -> Peer:
     try:
         return current_call().peer
     except LocalProtocolError:
-        return _NOBODY
+        return _LOCAL_PEER
 
 
 _ORDERS: Final = frozenset({Prepare, Commit, Abort, StatusResponse, Read})
-"""What the coordinator of a transaction alone says."""
-_BEGINNINGS: Final = frozenset({Prepare, Read})
-"""What needs no earlier message of the same transaction."""
-_AHEAD: Final = 300.0
-"""Seconds that the clock of a coordinator without a log may be ahead of ours."""
+"""Messages that only a transaction's coordinator may send."""
+_FIRST_MESSAGES: Final = frozenset({Prepare, Read})
+"""Messages that can be the first of a transaction on this node."""
+_MAX_CLOCK_SKEW: Final = 300.0
+"""Maximum clock skew, in seconds, of a coordinator without a log ID."""
 
 
 class TransactionGate:
-    """Lets each message in only from whom it can come; others get PERMISSION_DENIED, and are counted and logged.
+    """Authorizes incoming transaction messages. Rejections get PERMISSION_DENIED, and are counted and logged.
 
-    The coordinator of a transaction alone prepares, decides and reads; votes and acknowledgements come from where the
-    participant lives, as far as the directory says that at once; any node may ask. With ``security`` it is certain
-    which node speaks. Without it whoever names a node is believed, and the coordinator is asked whether a transaction
-    that begins here is its own (:class:`~orbit_net._cluster.transactions.authorization.CoordinatorVerifier`).
+    Only a transaction's coordinator may prepare, decide and read. Votes and acknowledgements must come from the
+    participant's node, if that is cached. Any node may query. With ``security`` the sender is authenticated. Without it
+    the claimed name is accepted, and a new transaction is verified with its coordinator (:class:`CoordinatorVerifier`).
 
-    A node that ``resolver`` does not have, or not any more, begins nothing here. It may end what was begun, for nobody
-    else can.
+    A node that ``resolver`` does not list cannot start a transaction here. It may finish one that has started, because
+    no other node can.
     """
 
     def __init__(
@@ -307,19 +305,19 @@ class TransactionGate:
         self._members = MemberGate(None, security=security)
         self._callers = Callers(node_id, self._members, resolver, security, clock)
         self._lookup = None if resolver is None else Lookup(resolver)
-        # Who has proved to be a coordinator need not be asked, and without a directory nobody could be.
+        # Authenticated coordinators need no verification, and without a directory none is possible.
         self._provenance = None if security is not None or resolver is None else CoordinatorVerifier(node_id, sender)
 
     @property
     def refused(self) -> int:
-        """How much was refused so far."""
+        """The number of rejected messages."""
         return self._members.refused
 
     def authorize(self) -> None:
-        """Raise :class:`GRPCError` where the user does not let the present call read."""
+        """Raise :class:`GRPCError` if the application's authorization rule denies the current read-only call."""
         try:
             call = current_call()
-        except LocalProtocolError:  # the program asks itself
+        except LocalProtocolError:  # a direct, in-process call
             return
         reason = self._members.authorize(call, call.peer)
         if reason is not None:
@@ -328,20 +326,20 @@ class TransactionGate:
     async def read(
         self, request: Any, participants: Participants, coordinator: CoordinatorPort | None
     ) -> tuple[NodeId, TransactionMessage]:
-        """Return who sends, and what. Raises :class:`GRPCError` for what says nothing, and for what may not be said."""
+        """Decode and authorize a request, and return its sender and message. Raises :class:`GRPCError`."""
         name = type(request).__name__
         caller = await self._callers.find(request.sender_node_id, partial(_sender, f"{name}.sender_node_id"))
         message = self._read(caller, f"{name}.message", request.message, participants, coordinator)
-        if self._provenance is not None and type(message) in _BEGINNINGS:
+        if self._provenance is not None and type(message) in _FIRST_MESSAGES:
             reason = await self._provenance.objection(caller, message.transaction_id, coordinator)
             if reason is not None:
                 raise self._members.refusal(caller.peer, reason)
         return caller.node_id, message
 
     async def meet(self, name: str) -> Caller:
-        """Return who speaks now, and says that it is the node ``name``; for a stream, which strangers have no need of.
+        """Authenticate the peer of an exchange stream as the cluster member ``name``.
 
-        Raises :class:`GRPCError`, also for who is no node of the cluster.
+        Raises :class:`GRPCError`, also for a node that is not a member.
         """
         caller = self._callers.known(name)
         if caller is None:
@@ -353,12 +351,12 @@ class TransactionGate:
     def read_at_once(
         self, caller: Caller, part: Any, participants: Participants, coordinator: CoordinatorPort | None
     ) -> TransactionMessage | None:
-        """Return what somebody says who was met, or None where others have to be asked whether he may.
+        """Decode and authorize a message of an authenticated caller, or return None if that needs a remote check.
 
-        Raises as :meth:`read` does.
+        Raises like :meth:`read`.
         """
         message = self._read(caller, "ExchangeRequestProto.message", part, participants, coordinator)
-        if self._provenance is None or type(message) not in _BEGINNINGS:
+        if self._provenance is None or type(message) not in _FIRST_MESSAGES:
             return message
         return message if self._provenance.is_certain(caller, message.transaction_id) else None
 
@@ -370,7 +368,7 @@ class TransactionGate:
         participants: Participants,
         coordinator: CoordinatorPort | None,
     ) -> TransactionMessage:
-        # Before it is read: how large it is was the stranger's choice.
+        # Reject before decoding, which could be expensive.
         if not caller.listed and part is not None and (part.prepare is not None or part.read is not None):
             raise self._members.refusal(caller.peer, _no_member(caller.node_id))
         message = checked(lambda: required(field, TransactionMessageConverter.from_proto, part))
@@ -386,37 +384,35 @@ class TransactionGate:
         participants: Participants,
         coordinator: CoordinatorPort | None,
     ) -> str | None:
-        """Return why this caller may not say that, or None."""
+        """Return why the caller may not send this message, or None."""
         identity, sender, known = message.transaction_id, caller.node_id, caller.listed
         if isinstance(message, (Vote, Acknowledge)):
             home = self._home(message, coordinator)
             if home is not None and home != sender:
-                return f"{message.participant} lives on {home}, and not on {sender}"
+                return f"{message.participant} is hosted on {home}, not on {sender}"
         elif type(message) in _ORDERS and identity.coordinator != sender:
             return f"{sender} does not coordinate {identity}"
         elif isinstance(message, Prepare) and not identity.log_id and identity.created_at > _latest():
-            return f"{sender} orders its transactions by a clock that is ahead"
+            return f"the transaction of {sender} has a creation time in the future"
         else:
-            # A question changes nothing, and who gets no answer may stay locked.
+            # A query changes nothing, and denying it could leave an actor locked.
             known = known or isinstance(message, QueryStatus) or self._is_known(identity, participants, coordinator)
         return None if known else _no_member(sender)
 
     def _home(self, message: Vote | Acknowledge, coordinator: CoordinatorPort | None) -> NodeId | None:
-        """Return the node from which a participant has voted, or else where the directory has it; None if neither is
-        known without asking anybody.
-        """
+        """Return the node from which a participant voted, or else its cached owner, or None."""
         report = None if coordinator is None else coordinator.report(message.transaction_id)
         if report is None or self._lookup is None:
             return None
         name = as_text(message.participant)
-        # The directory knows an actor by the name that its owner gave: with the kind of its key.
+        # The directory needs the original reference, with the type of its key.
         reference = report.participants.get(name)
         return None if reference is None else report.homes.get(name) or self._lookup.cached_owner(reference)
 
     def _is_known(
         self, identity: TransactionId, participants: Participants, coordinator: CoordinatorPort | None
     ) -> bool:
-        """Whether a transaction was begun here, by whom it could be."""
+        """Return whether a transaction has already started on this node."""
         if identity.coordinator == self._node_id:
             return coordinator is not None and coordinator.report(identity) is not None
         return next(iter(participants.knowing(identity)), None) is not None
@@ -426,7 +422,7 @@ class TransactionGate:
 
 
 def checked(read: Callable[[], Value]) -> Value:
-    """Return what ``read`` does, for a service: what it cannot read is the client's fault, INVALID_ARGUMENT."""
+    """Return ``read()``, converting a :class:`DecodeError` to INVALID_ARGUMENT."""
     try:
         return read()
     except DecodeError as error:
@@ -443,13 +439,12 @@ def _sender(field: str, name: str) -> NodeId:
 
 
 def _no_member(node_id: NodeId) -> str:
-    return f"{node_id} is no node of this cluster"
+    return f"{node_id} is not a member of this cluster"
 
 
 def _latest() -> float:
-    """Return the latest time, in ms, that a coordinator may name which orders its transactions by its clock.
+    """Return the latest acceptable creation time, in milliseconds, for a transaction without a log ID.
 
-    Of these the largest that was seen tells old from new: one that is a year ahead would make everything old that comes
-    after it.
+    Such transactions are ordered by that time, so one from the far future would make all later ones look stale.
     """
-    return (time.time() + _AHEAD) * 1_000
+    return (time.time() + _MAX_CLOCK_SKEW) * 1_000

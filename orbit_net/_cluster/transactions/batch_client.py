@@ -1,4 +1,4 @@
-"""The asking end of an exchange: one stream to a node, which carries the messages of many transactions in a frame."""
+"""The client side of the transaction exchange: one stream per node that batches many transactions' messages."""
 
 from __future__ import annotations
 
@@ -42,49 +42,38 @@ Part = TypeVar("Part")
 _log = logging.getLogger("orbit_net.transactions")
 
 
-_LARGEST: Final = 65_536
-"""Characters of the requests in a frame, and of one request: others would have to wait for a larger one."""
-_MOST: Final = 1_024
-"""Requests without an answer: what is beyond goes by calls. The other side stops to read at twice as many."""
-_MOST_IN_FRAME: Final = 512
+_MAX_CHARACTERS: Final = 65_536
+"""Maximum characters in a frame and in one request. A larger one would delay the others."""
+_MAX_PENDING: Final = 1_024
+"""Maximum pending requests; further messages use unary calls. The server stops reading at twice this number."""
+_MAX_PER_FRAME: Final = 512
 _BURST: Final = 64
-"""Answers that are taken before others get a turn."""
-_LOOK: Final = 1.0
-"""Seconds between two looks whether the stream is still wanted."""
+"""Responses to process before yielding to the event loop."""
+_CHECK_INTERVAL: Final = 1.0
+"""Seconds between checks whether the stream is still needed."""
 _IDLE: Final = 60.0
-"""Seconds without requests after which a stream ends, so that its connection can be closed."""
-_OLD: Final = 600.0
-"""Seconds after which it ends for another, which may find the node elsewhere."""
+"""Idle seconds after which a stream ends, so that its connection can be closed."""
+_MAX_AGE: Final = 600.0
+"""Maximum age of a stream in seconds. Its replacement resolves the node's address again."""
 _STEP: Final = 0.01
-"""Seconds between two looks at all deadlines, at least."""
-
-
-class Question(Protocol):
-    """Who waits for an answer until ``until``. One of these is called once; it must not block."""
-
-    until: float
-
-    def take(self, answer: ExchangeAnswerProto | None) -> None:
-        """Take the answer; None says that all went as it should."""
-
-    def fail(self, error: OrbitError) -> None:
-        """Take notice that there is no answer."""
+"""Minimum seconds between two scans of the deadlines."""
 
 
 class Exchange:
-    """One stream from ``sender``. It takes requests while it :attr:`has_room`; it is over when :meth:`run` returns.
+    """One batching stream from the node ``sender``. It accepts requests while :attr:`has_room` is true.
 
-    It is given up when nothing was answered for ``silence`` seconds. ``message_size`` is the limit of both nodes, in
-    bytes.
+    It fails after ``silence`` seconds without a response. ``message_size`` is both nodes' message size limit in bytes.
     """
 
     def __init__(self, sender: str, silence: float, message_size: int) -> None:
-        self.largest = min(_LARGEST, message_size // 8)  # a character may have 4 bytes, and a frame two large requests
-        """Characters of the largest request that it takes."""
+        self.largest = min(
+            _MAX_CHARACTERS, message_size // 8
+        )  # up to 4 bytes per character, and two large requests per frame
+        """The maximum size of a request, in characters."""
         self._sender = sender
         self._silence = silence
         self._open = False
-        self._pending: dict[int, Question] = {}
+        self._pending: dict[int, NodeMessage] = {}
         self._requests: deque[tuple[int, ExchangeRequestProto]] = deque()
         self._commits: list[int] = []
         self._numbers = count(1)
@@ -96,43 +85,43 @@ class Exchange:
 
     @property
     def has_room(self) -> bool:
-        """Whether it takes another request."""
-        return self._open and len(self._pending) < _MOST
+        """Whether the stream is open and has capacity for another request."""
+        return self._open and len(self._pending) < _MAX_PENDING
 
-    def ask(self, request: ExchangeRequestProto, size: int, question: Question) -> int:
-        """Send a request of ``size`` characters, and return its number. Never waits."""
+    def ask(self, request: ExchangeRequestProto, size: int, pending_request: NodeMessage) -> int:
+        """Queue a request of ``size`` characters and return its number. Never waits."""
         number = self._number = request.number = next(self._numbers)
         self._requests.append((size, request))
-        self._wait(number, question)
+        self._wait(number, pending_request)
         return number
 
-    def commit(self, number: int, question: Question) -> None:
-        """Have those commit who have said yes to a request. Never waits."""
+    def commit(self, number: int, pending_request: NodeMessage) -> None:
+        """Queue a commit for the actors that voted yes on request ``number``. Never waits."""
         self._commits.append(number)
-        self._wait(number, question)
+        self._wait(number, pending_request)
 
-    def _wait(self, number: int, question: Question) -> None:
+    def _wait(self, number: int, pending_request: NodeMessage) -> None:
         if not self._pending:
-            self._heard = anyio.current_time()  # it was not silent: nobody had asked
-        self._pending[number] = question
-        if question.until < self._due:
-            self._due = question.until
+            self._heard = anyio.current_time()  # the stream was idle, not unresponsive
+        self._pending[number] = pending_request
+        if pending_request.deadline < self._due:
+            self._due = pending_request.deadline
             self._alarm.nudge()
         self._more.set()
 
-    # --- its stream ------------------------------------------------------------------------------
+    # --- stream ----------------------------------------------------------------------------------
 
     async def run(self, stub: TransactionExchangeStub, wanted: Callable[[], Awaitable[bool]]) -> None:
-        """Open the stream, and serve it until it ends, or is not ``wanted`` any more. Raises :class:`OrbitError`.
+        """Run the stream until it ends or ``wanted()`` is false, then fail the pending requests.
 
-        All who wait for an answer then are told that there will be none.
+        Raises :class:`OrbitError` if the stream fails.
         """
-        failure: OrbitError = ConnectionLost("the exchange has ended")
+        failure: OrbitError = ConnectionLost("the transaction exchange stream ended")
         try:
             async with stub.exchange() as stream:
                 await stream.send_message(ExchangeRequestsProto(sender_node_id=self._sender))
                 if await stream.recv_message() is None:
-                    raise ConnectionLost("the exchange has ended before it began")
+                    raise ConnectionLost("the transaction exchange stream ended during its handshake")
                 self._open = True
                 await self._serve(stream, wanted)
         except OrbitError as error:
@@ -141,8 +130,8 @@ class Exchange:
         finally:
             self._open = False
             pending, self._pending = self._pending, {}
-            for question in pending.values():
-                question.fail(failure)
+            for pending_request in pending.values():
+                pending_request.fail(failure)
 
     async def _serve(
         self,
@@ -155,11 +144,11 @@ class Exchange:
             try:
                 await action()
             except OrbitError as error:
-                failures.append(error)  # they fail together, and the first says why
+                failures.append(error)  # the tasks fail together; the first error is the cause
             tasks.cancel_scope.cancel()
 
         async with anyio.create_task_group() as tasks:
-            for action in (partial(self._send, stream), partial(self._receive, stream), partial(self._look, wanted)):
+            for action in (partial(self._send, stream), partial(self._receive, stream), partial(self._monitor, wanted)):
                 tasks.start_soon(guarded, action)
             tasks.start_soon(guarded, self._alarm.run)
         if failures:
@@ -169,8 +158,8 @@ class Exchange:
         while True:
             while not (self._requests or self._commits):
                 await self._more.wait()
-            commits, self._commits = self._commits[:_MOST_IN_FRAME], self._commits[_MOST_IN_FRAME:]
-            requests = next_frame(self._requests, self.largest, _MOST_IN_FRAME)
+            commits, self._commits = self._commits[:_MAX_PER_FRAME], self._commits[_MAX_PER_FRAME:]
+            requests = next_frame(self._requests, self.largest, _MAX_PER_FRAME)
             frame = ExchangeRequestsProto(sender_node_id=self._sender, requests=requests, commits=commits)
             await stream.send_message(frame)
 
@@ -185,51 +174,50 @@ class Exchange:
                 self._take(answer.number, answer)
 
     def _take(self, number: int, answer: ExchangeAnswerProto | None) -> None:
-        question = self._pending.pop(number, None)
-        if question is not None:
-            question.take(answer)
+        pending_request = self._pending.pop(number, None)
+        if pending_request is not None:
+            pending_request.take(answer)
         elif not 0 < number <= self._number:
-            raise DecodeError(f"ExchangeAnswersProto: there is no request {number}")
-        # else its time was up before
+            raise DecodeError(f"ExchangeAnswersProto: unknown request number {number}")
+        # Otherwise the request has already timed out.
 
-    # --- its end ---------------------------------------------------------------------------------
+    # --- timeouts --------------------------------------------------------------------------------
 
     def _expire(self) -> None:
-        """End the questions whose time is up.
+        """Fail the requests whose deadline has passed.
 
-        Nearly all are answered long before, so the deadlines are not kept in order: all are looked at when the first
-        one may have come.
+        Almost all requests complete early, so the deadlines are not sorted; they are scanned when the earliest is due.
         """
         now = anyio.current_time()
-        for number, question in list(self._pending.items()):
-            if question.until <= now:
+        for number, pending_request in list(self._pending.items()):
+            if pending_request.deadline <= now:
                 del self._pending[number]
-                question.fail(RpcError(Status.DEADLINE_EXCEEDED, "Deadline exceeded"))
-        first = min((question.until for question in self._pending.values()), default=math.inf)
+                pending_request.fail(RpcError(Status.DEADLINE_EXCEEDED, "Deadline exceeded"))
+        first = min((pending_request.deadline for pending_request in self._pending.values()), default=math.inf)
         self._due = max(first, now + _STEP)
 
-    async def _look(self, wanted: Callable[[], Awaitable[bool]]) -> None:
-        """Return when the stream is not needed any more, and nobody waits for an answer; or when none comes."""
+    async def _monitor(self, wanted: Callable[[], Awaitable[bool]]) -> None:
+        """Return when the stream is no longer needed and has drained. Raises if the peer stops responding."""
         opened = used = anyio.current_time()
         last = self._number
         while self._open or self._pending:
-            await anyio.sleep(_LOOK)
+            await anyio.sleep(_CHECK_INTERVAL)
             now = anyio.current_time()
             if self._pending or self._number != last:
                 used, last = now, self._number
             if self._pending and now - self._heard > self._silence:
-                raise ConnectionLost(f"nothing was answered for {self._silence:g} s")
-            if now - opened > _OLD or now - used > _IDLE or not await wanted():
+                raise ConnectionLost(f"no response on the transaction exchange for {self._silence:g} s")
+            if now - opened > _MAX_AGE or now - used > _IDLE or not await wanted():
                 self._open = False
 
     def __repr__(self) -> str:
-        return f"<Exchange {'open' if self._open else 'closed'}, {len(self._pending)} without an answer>"
+        return f"<Exchange {'open' if self._open else 'closed'}, {len(self._pending)} pending>"
 
 
-def next_frame(waiting: deque[tuple[int, Part]], room: int, most: float = math.inf) -> list[Part]:
-    """Take from what is ``waiting``, each with its size, as much as a frame may have; the last may pass ``room``."""
+def next_frame(waiting: deque[tuple[int, Part]], room: int, limit: float = math.inf) -> list[Part]:
+    """Pop the items of one frame from a queue of ``(size, item)`` pairs. The last item may exceed ``room``."""
     parts: list[Part] = []
-    while waiting and room >= 0 and len(parts) < most:
+    while waiting and room >= 0 and len(parts) < limit:
         size, part = waiting.popleft()
         parts.append(part)
         room -= size
@@ -237,31 +225,31 @@ def next_frame(waiting: deque[tuple[int, Part]], room: int, most: float = math.i
 
 
 Prepared: TypeAlias = "list[tuple[Exchange, int, NodeId, list[AddressableReference]]]"
-"""The requests of one transaction that all actors have said yes to: by which exchange, their numbers, and to whom."""
+"""For a transaction whose actors all voted yes: the exchange, request number, node and actors of each request."""
 
 _YES: Final = TransactionVote.yes()
 
 
 class CallNode(Protocol):
-    """Sends a message to actors of one node by a call."""
+    """Sends a message to the actors of one node by a unary call."""
 
     async def __call__(
         self,
         node: NodeId,
         targets: list[AddressableReference],
         message: TransactionMessage,
-        until: float,
+        deadline: float,
         found: dict[AddressableReference, Delivery],
         *,
         failed: OrbitError | None,
     ) -> None:
-        """Enter into ``found`` how it went; ``failed`` is how an attempt has ended before, if it was one."""
+        """Record each target's outcome in ``found``. ``failed`` is the error of an earlier attempt, if any."""
 
 
 class NodeMessage:
-    """What one node is told; it is the question that waits for the answer."""
+    """The part of a broadcast for one node, while it waits for its response until ``deadline``."""
 
-    __slots__ = ("_posted", "exchange", "node", "number", "targets", "until")
+    __slots__ = ("_posted", "deadline", "exchange", "node", "number", "targets")
 
     def __init__(
         self, posted: PostedBroadcast, node: NodeId, exchange: Exchange, targets: list[AddressableReference]
@@ -270,23 +258,24 @@ class NodeMessage:
         self.node = node
         self.exchange = exchange
         self.targets = targets
-        self.until = posted.attempt_until
+        self.deadline = posted.attempt_deadline
         self.number = 0
 
     def take(self, answer: ExchangeAnswerProto | None) -> None:
-        """Enter how it went for each target."""
+        """Deliver the response. None means that every target succeeded."""
         self._posted.answered(self, answer)
 
     def fail(self, error: OrbitError) -> None:
-        """Go on by a call, if there is another attempt."""
-        self._posted.go_on(self, error)
+        """Report a failure, so that the broadcast retries by a unary call if its policy allows."""
+        self._posted.fall_back(self, error)
 
 
 class PostedBroadcast:
-    """A broadcast: ``take`` is called once, with its result when all nodes have answered, or None after :meth:`cancel`.
+    """A broadcast over exchange streams that needs no task of its own.
 
-    It begins ``now``. ``timeout`` is over all attempts, and ``attempt_timeout`` for the one by exchanges. ``prepared``
-    remembers which requests were answered by every actor with yes, for the commit.
+    ``take`` is called once: with the result when all nodes have responded, or with None after :meth:`cancel`.
+    ``timeout`` covers all attempts from ``now``, and ``attempt_timeout`` the first. ``prepared`` records the requests
+    on which all actors voted yes, so that the commit can refer to them by number.
     """
 
     __slots__ = (
@@ -300,10 +289,10 @@ class PostedBroadcast:
         "_take",
         "_targets",
         "_tasks",
-        "attempt_until",
+        "attempt_deadline",
+        "deadline",
         "prepared",
         "smooth",
-        "until",
     )
 
     def __init__(
@@ -318,12 +307,12 @@ class PostedBroadcast:
         call: CallNode,
         tasks: TaskOwner,
     ) -> None:
-        self.until = now + timeout
-        self.attempt_until = now + attempt_timeout
+        self.deadline = now + timeout
+        self.attempt_deadline = now + attempt_timeout
         self._milliseconds = int(1_000 * attempt_timeout)
         self.prepared: BoundedDict[str, Prepared] | None = None
         self.smooth = True
-        """Whether every target has done what it was asked for, by the first attempt."""
+        """Whether every target succeeded on the first attempt."""
         self._targets = targets
         self._message = message
         self._take: Callable[[BroadcastResult | None], None] | None = take
@@ -336,13 +325,13 @@ class PostedBroadcast:
 
     @property
     def nodes(self) -> frozenset[NodeId]:
-        """Those that are told."""
+        """The destination nodes."""
         return frozenset(part.node for part in self._parts)
 
     # --- sending ---------------------------------------------------------------------------------
 
     def commit(self, prepared: Prepared) -> bool:
-        """Have all commit who have said yes; False, and nothing is sent, where that cannot be said so shortly."""
+        """Send a commit by request numbers. Returns False, without sending, if that is not possible."""
         count = 0
         for exchange, _, _, targets in prepared:
             if not exchange.has_room:
@@ -358,7 +347,7 @@ class PostedBroadcast:
         return True
 
     def send(self, groups: Mapping[NodeId, tuple[Exchange, list[AddressableReference]]]) -> bool:
-        """Send to each node what its actors are told; False, and nothing is sent, where that is too much."""
+        """Send each node its actors' part of the message. Returns False, without sending, if a part is too large."""
         requests = [self._request(targets) for _, targets in groups.values()]
         if any(size > exchange.largest for (_, size), (exchange, _) in zip(requests, groups.values(), strict=True)):
             return False
@@ -370,7 +359,7 @@ class PostedBroadcast:
         return True
 
     def _request(self, targets: list[AddressableReference]) -> tuple[ExchangeRequestProto, int]:
-        """Return what is sent to one node, and how many characters it has of what may be long."""
+        """Return the request for one node, and the total length of its variable-size fields."""
         message, timeout = self._message, self._milliseconds
         if not isinstance(message, Prepare):
             names = list(map(TargetConverter.to_proto, targets))
@@ -386,25 +375,25 @@ class PostedBroadcast:
             size += len(each.operation_type) + len(each.target_actor_type) + len(each.target_actor_key)
         return ExchangeRequestProto(message=part, timeout_ms=timeout), size
 
-    # --- answers ---------------------------------------------------------------------------------
+    # --- responses -------------------------------------------------------------------------------
 
     def answered(self, part: NodeMessage, answer: ExchangeAnswerProto | None) -> None:
-        """Take the answer of one node; None says that every actor has done what it was asked for."""
+        """Process one node's response. None means that every target succeeded."""
         if answer is None:
             for target in part.targets:
-                self._found[target] = self._well(target)
+                self._found[target] = self._success(target)
             self._end()
             return
         self.smooth = False
         if answer.status:
-            self.go_on(part, RpcError(_status(answer.status), answer.reason))
+            self.fall_back(part, RpcError(_status(answer.status), answer.reason))
         elif not answer.results:
-            self.go_on(part, None)
+            self.fall_back(part, None)
         else:
             self._found.update(self._deliveries(part.targets, answer))
             self._end()
 
-    def _well(self, target: AddressableReference) -> Delivery:
+    def _success(self, target: AddressableReference) -> Delivery:
         identity = self._message.transaction_id
         if isinstance(self._message, Prepare):
             return Delivery(None, Vote(identity, as_text(target), _YES))
@@ -424,27 +413,27 @@ class PostedBroadcast:
             return dict.fromkeys(targets, Delivery(error))
 
     def _in_order(self, targets: list[AddressableReference]) -> list[AddressableReference]:
-        """Return them in the order in which the other side has found them: that of the operations of a Prepare."""
+        """Return the targets in the server's order, which for a Prepare is that of their first operations."""
         if not isinstance(self._message, Prepare):
             return targets
         places = {as_text(each.target_actor): place for place, each in enumerate(self._message.operations[::-1])}
         return sorted(targets, key=lambda target: -places[as_text(target)])
 
-    def go_on(self, part: NodeMessage, error: OrbitError | None) -> None:
-        """Send to one node by calls, after an attempt that has failed with ``error``, or was none."""
+    def fall_back(self, part: NodeMessage, error: OrbitError | None) -> None:
+        """Fall back to a unary call for one node. ``error`` is that of the failed attempt, if there was one."""
         self.smooth = False
         if self._take is None:
             return
         if self._tasks.running:
-            self._tasks.start_soon(self._go_on, part, error)
+            self._tasks.start_soon(self._fall_back, part, error)
         else:
             self._found.update(dict.fromkeys(part.targets, Delivery(error or NetworkError("the sender is closed"))))
             self._end()
 
-    async def _go_on(self, part: NodeMessage, error: OrbitError | None) -> None:
+    async def _fall_back(self, part: NodeMessage, error: OrbitError | None) -> None:
         with anyio.CancelScope() as scope, detached():
             self._scopes.append(scope)
-            await self._call(part.node, part.targets, self._message, self.until, self._found, failed=error)
+            await self._call(part.node, part.targets, self._message, self.deadline, self._found, failed=error)
         self._end()
 
     def _end(self) -> None:
@@ -458,11 +447,11 @@ class PostedBroadcast:
                 (part.exchange, part.number, part.node, part.targets) for part in self._parts
             ]
         take(BroadcastResult(self._found))
-        # They know this: left to the garbage collector, they and all that both hold were a tenth of the work.
+        # Break the reference cycle with the parts, which would otherwise be left to the garbage collector.
         self._parts = []
 
     def cancel(self) -> None:
-        """Wait for no more answers, and try nothing again; what was sent may have arrived."""
+        """Stop waiting and retrying. Messages already sent may still arrive."""
         take, self._take = self._take, None
         for scope in self._scopes:
             scope.cancel()
@@ -470,7 +459,7 @@ class PostedBroadcast:
             take(None)
 
     def __repr__(self) -> str:
-        return f"<PostedBroadcast of {type(self._message).__name__}, {self._left} nodes without an answer>"
+        return f"<PostedBroadcast of {type(self._message).__name__}, {self._left} nodes pending>"
 
 
 def _status(number: int) -> Status:
@@ -481,17 +470,17 @@ def _status(number: int) -> Status:
 
 
 _PAUSE: Final = 1.0
-"""Seconds between two attempts to open a stream; meanwhile messages go by calls."""
+"""Seconds between attempts to open a stream. Messages use unary calls meanwhile."""
 _REFUSED: Final = 60.0
-"""Seconds after which a node that has refused one is asked again: it may be a newer one by then."""
-_REMEMBERED: Final = 4_096
-"""Nodes that are not asked for a stream now, and transactions whose votes came by one."""
+"""Seconds before a node that rejected the stream is tried again, as it may have been upgraded."""
+_CACHE_SIZE: Final = 4_096
+"""Maximum entries in the caches of node backoffs and of prepared transactions."""
 
 
 class ExchangePool:
-    """Opens a stream to each node that there is something to say to, and sends by it once it is open.
+    """The exchange streams of one sender, opened on demand, one per node.
 
-    ``call`` is what sends a message otherwise: whatever has to be tried again, and whatever a stream does not take.
+    ``call`` is the fallback for retries and for messages that a stream cannot take.
     """
 
     def __init__(self, sender: NodeId, lookup: Lookup, pool: ConnectionPool, tasks: TaskOwner, call: CallNode) -> None:
@@ -501,11 +490,13 @@ class ExchangePool:
         self._tasks = tasks
         self._call = call
         self._open: dict[NodeId, Exchange] = {}
-        self._again: BoundedDict[NodeId, float] = BoundedDict(_REMEMBERED)
-        self._prepared: BoundedDict[str, Prepared] = BoundedDict(_REMEMBERED)
+        self._again: BoundedDict[NodeId, float] = BoundedDict(_CACHE_SIZE)
+        self._prepared: BoundedDict[str, Prepared] = BoundedDict(_CACHE_SIZE)
 
     def find(self, node: NodeId) -> Exchange | None:
-        """Return the open stream to a node, or None; then one is opened, if that may succeed."""
+        """Return the node's stream if it has capacity. Otherwise return None, and start opening one if there
+        is none.
+        """
         exchange = self._open.get(node)
         if exchange is not None:
             return exchange if exchange.has_room else None
@@ -518,7 +509,7 @@ class ExchangePool:
     async def _run(self, node: NodeId, exchange: Exchange) -> None:
         pause = _PAUSE
         try:
-            with detached():  # it outlives the call in which somebody had something to say
+            with detached():  # the stream outlives the call that caused it to open
                 target = await self._lookup.resolve_node(node)
                 stub = TransactionExchangeStub(await self._pool.get_connection(target), retry=False)
                 await exchange.run(stub, partial(self._is_at, node, target))
@@ -526,7 +517,7 @@ class ExchangePool:
             error = contained(raised, node, _log)
             if not error.retryable or error is not raised:
                 pause = _REFUSED
-            _log.debug("the exchange with %s has ended: %s", node, error)
+            _log.debug("the transaction exchange with %s ended: %s", node, error)
         finally:
             del self._open[node]
             self._again[node] = anyio.current_time() + pause
@@ -548,9 +539,9 @@ class ExchangePool:
         node: NodeId | None,
         timeout: float,
     ) -> PostedBroadcast | None:
-        """Send to all targets, and have ``take`` called with the result; None where not all can be sent to so."""
+        """Start a broadcast that calls ``take`` with its result. Returns None unless streams can reach all targets."""
         if len(targets) > MOST_TARGETS:
-            return None  # which are more than one request to a node
+            return None  # too many for one request
         prepared = self._prepared.pop(message.transaction_id.id, None)
         posted = PostedBroadcast(
             targets,
@@ -573,7 +564,7 @@ class ExchangePool:
     def _grouped(
         self, targets: Sequence[AddressableReference], node: NodeId | None
     ) -> dict[NodeId, tuple[Exchange, list[AddressableReference]]] | None:
-        """Return who is told by which exchange; None if somebody is told by none."""
+        """Group the targets by node and stream. Returns None if any target has no usable stream."""
         groups: dict[NodeId, tuple[Exchange, list[AddressableReference]]] = {}
         complete = True
         for target in targets:
@@ -583,7 +574,7 @@ class ExchangePool:
             elif place is not None and (exchange := self.find(place)) is not None:
                 groups[place] = exchange, [target]
             else:
-                complete = False  # the others are looked for all the same, so that their streams open together
+                complete = False  # keep going, so that all missing streams open concurrently
         return groups if complete else None
 
     def __repr__(self) -> str:

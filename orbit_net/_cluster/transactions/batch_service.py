@@ -1,11 +1,11 @@
-"""The answering end of an exchange: many transactions' messages come in a frame, and their answers leave in one."""
+"""The server side of the transaction exchange: receives and answers many transactions' messages per frame."""
 
 from __future__ import annotations
 
 import logging
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 import anyio.lowlevel
@@ -37,13 +37,11 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from orbit_net._cluster.transactions.authorization import Caller, TransactionGate
-    from orbit_net._cluster.transactions.behaviour import Participants
+    from orbit_net._cluster.transactions.authorization import Caller
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation
-    from orbit_net._cluster.transactions.port import CoordinatorPort
+    from orbit_net._cluster.transactions.service import TransactionService
     from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import (
-        BroadcastMessageResponse,
         ExchangeRequestProto,
         ExchangeRequestsProto,
     )
@@ -52,52 +50,40 @@ if TYPE_CHECKING:
     Order: TypeAlias = Prepare | Commit | Abort
 
 
-_LARGEST: Final = 1_048_576
-"""Bytes of a frame; senders keep to a part of that, and send what is larger by calls."""
-_MOST_IN_FRAME: Final = 1_024
-"""Requests of one frame."""
-_MOST: Final = 2_048
-"""Requests of one stream whose answers are not sent; then no more are read. Senders have half as many."""
+_MAX_FRAME_BYTES: Final = 1_048_576
+"""Maximum frame size in bytes. Clients stay well below it and send larger messages by unary calls."""
+_MAX_PER_FRAME: Final = 1_024
+"""Maximum requests per frame."""
+_MAX_PENDING: Final = 2_048
+"""Maximum unanswered requests per stream before reading pauses. Clients allow half as many."""
 _CALLS: Final = 64
-"""Requests of one stream that need a task; what is beyond is asked for by calls, which have limits of their own."""
-_LONGEST: Final = 3_600.0
-"""Seconds that a sender can wait."""
+"""Maximum requests per stream that need their own task. The client resends further ones as unary calls."""
+_MAX_TIMEOUT: Final = 3_600.0
+"""Maximum request timeout in seconds."""
 _PREPARED: Final = 4_096
-"""Requests of a stream whose commit may come by their number; that of an older one is asked for in full."""
+"""Prepared requests per stream that can be committed by number. Older ones need a full Commit message."""
 _BURST: Final = 64
-"""Requests that are taken before others get a turn."""
-_LONG: Final = 4_096
-"""Characters of one answer, which may have the state of an actor; a longer one is given to a call."""
+"""Requests to process before yielding to the event loop."""
+_MAX_RESPONSE: Final = 4_096
+"""Maximum characters in one response, which can contain an actor's state. A longer one needs a unary call."""
 _FRAME: Final = 65_536
-"""Characters of the answers in a frame."""
+"""Maximum characters of responses per frame."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
 
-class Calls(Protocol):
-    """The service whose calls do the same one by one, and what it goes by."""
-
-    gate: TransactionGate
-    participants: Participants
-    coordinator: CoordinatorPort | None
-
-    async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
-        """Deliver one message to several targets."""
-
-
 class ExchangeService(TransactionExchangeBase):
-    """Answers each request as the calls of ``calls`` do.
+    """Serves exchange streams with the same results as the unary methods of ``calls``.
 
-    What participants can be told without waiting for anybody is done here, without a task for it: nearly everything.
-    For the rest that call is made.
+    Most requests are passed to the participants directly, without a task. The rest go through the unary method.
     """
 
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: TransactionService) -> None:
         self._calls = calls
 
     async def exchange(self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
-        """Take in one node's requests until it ends the stream, or the server drains; then answer what is left."""
-        stream.limit_messages(_LARGEST)
+        """Process one node's requests until it ends the stream or the server drains, then send the last responses."""
+        stream.limit_messages(_MAX_FRAME_BYTES)
         failure: BaseException | None = None
         async with anyio.create_task_group() as tasks:
             session = _Session(self._calls, tasks)
@@ -116,7 +102,7 @@ class ExchangeService(TransactionExchangeBase):
 
 
 class _Request:
-    """Some actors that are asked the same, and what they have said so far."""
+    """One request to several actors, and the responses collected so far."""
 
     __slots__ = ("_missing", "_session", "actors", "answers", "identity", "number", "plain", "prepares")
 
@@ -131,7 +117,7 @@ class _Request:
         self.prepares = isinstance(message, Prepare)
 
     def ask(self, participants: DurableParticipants, orders: Mapping[AddressableReference, Order], now: float) -> None:
-        """Give each actor its order."""
+        """Pass each actor its message."""
         self.actors = tuple(orders)
         self._missing = len(orders)
         self.answers = [None] * len(orders)
@@ -139,7 +125,7 @@ class _Request:
             participants.obey(actor, order, partial(self._take, place), now)
 
     def commit(self, participants: DurableParticipants, now: float) -> None:
-        """Have those commit who have said yes."""
+        """Commit the actors, which have all voted yes."""
         self.prepares = False
         self.ask(participants, dict.fromkeys(self.actors, Commit(self.identity)), now)
 
@@ -152,53 +138,53 @@ class _Request:
 
 
 class _Session:
-    """One stream: what is under way of it, and what is to be said."""
+    """The state of one exchange stream: requests in progress and responses to send."""
 
-    def __init__(self, calls: Calls, tasks: TaskGroup) -> None:
+    def __init__(self, calls: TransactionService, tasks: TaskGroup) -> None:
         self._calls = calls
         self._tasks = tasks
         self._sender = ""
-        self._under_way = 0
+        self._pending = 0
         self._calling = 0
         self._prepared: BoundedDict[int, _Request] = BoundedDict(_PREPARED)
         self._done: list[int] = []
         self._answers: deque[tuple[int, ExchangeAnswerProto]] = deque()
         self._more = Signal()
         self._fewer = Signal()
-        self._greeted = False
-        self._now = 0.0  # when the present frame was taken
+        self._handshake_due = False
+        self._now = 0.0  # when the current frame was received
 
     async def take(self, frame: ExchangeRequestsProto) -> None:
-        """Begin what one frame asks for. Raises :class:`GRPCError` for what ends the stream."""
+        """Start the requests of one frame. Raises :class:`GRPCError` for a protocol or authorization failure."""
         self._sender = self._sender or frame.sender_node_id
         if frame.sender_node_id != self._sender:
-            text = f"{self._sender} speaks for {frame.sender_node_id} as well"
+            text = f"changed from {self._sender} to {frame.sender_node_id} within a stream"
             raise GRPCError(Status.INVALID_ARGUMENT, f"ExchangeRequestsProto.sender_node_id: {text}")
         caller = await self._calls.gate.meet(self._sender)
         count = len(frame.requests) + len(frame.commits)
-        if count > _MOST_IN_FRAME:
-            text = f"ExchangeRequestsProto: there are {count} requests; one frame may have {_MOST_IN_FRAME}"
+        if count > _MAX_PER_FRAME:
+            text = f"ExchangeRequestsProto: {count} requests exceed the limit of {_MAX_PER_FRAME} per frame"
             raise GRPCError(Status.INVALID_ARGUMENT, text)
         self._now = anyio.current_time()
         if not count:
-            self._greeted = True
+            self._handshake_due = True
             self._more.set()
         for number in frame.commits:
-            self._under_way += 1
+            self._pending += 1
             self._commit(number)
         for place, request in enumerate(frame.requests, 1):
-            self._under_way += 1
-            if not self._obey(caller, request):
+            self._pending += 1
+            if not self._handle_inline(caller, request):
                 self._begin_call(request)
             if not place % _BURST:
                 await anyio.lowlevel.checkpoint()
                 self._now = anyio.current_time()
-        while self._under_way >= _MOST:
+        while self._pending >= _MAX_PENDING:
             await self._fewer.wait()
 
     async def finish(self) -> None:
-        """Wait until everything is answered."""
-        while self._under_way:
+        """Wait until all responses have been sent."""
+        while self._pending:
             await self._fewer.wait()
 
     # --- requests --------------------------------------------------------------------------------
@@ -211,8 +197,8 @@ class _Session:
             assert isinstance(participants, DurableParticipants)
             request.commit(participants, self._now)
 
-    def _obey(self, caller: Caller, request: ExchangeRequestProto) -> bool:
-        """Have actors carry out an order; return whether that needs no other node, and they are here."""
+    def _handle_inline(self, caller: Caller, request: ExchangeRequestProto) -> bool:
+        """Handle a request without a task. Returns False if it needs a remote check or its actors are not local."""
         calls = self._calls
         participants = calls.participants
         if not isinstance(participants, DurableParticipants) or not participants.serving:
@@ -233,14 +219,15 @@ class _Session:
 
     def _begin_call(self, request: ExchangeRequestProto) -> None:
         if self._calling >= _CALLS:
-            self._answer(ExchangeAnswerProto(number=request.number))  # its sender makes the call
+            # an empty response makes the client use a unary call
+            self._answer(ExchangeAnswerProto(number=request.number))
             return
         self._calling += 1
         self._tasks.start_soon(self._call, request)
 
     async def _call(self, request: ExchangeRequestProto) -> None:
-        """Do what the call does, within the time that the sender waits."""
-        timeout = min(request.timeout_ms / 1_000, _LONGEST)
+        """Handle a request through the unary method, within the client's timeout."""
+        timeout = min(request.timeout_ms / 1_000, _MAX_TIMEOUT)
         inherited_deadline.set(anyio.current_time() + timeout)
         broadcast = BroadcastMessageRequest(
             sender_node_id=self._sender, targets=_targets(request), message=request.message, inline_reply=True
@@ -252,19 +239,19 @@ class _Session:
             self._refuse(request.number, error.status, error.message)
         except TimeoutError:
             self._refuse(request.number, Status.DEADLINE_EXCEEDED, "Deadline exceeded")
-        except BaseException as error:  # noqa: BLE001 - as with a call, the peer is not told what it was
+        except BaseException as error:  # noqa: BLE001 - as in a unary call, the details stay in the log
             reraise_fatal(error)
-            _log.error("a request of an exchange failed", exc_info=True)
+            _log.error("a transaction exchange request failed", exc_info=True)
             self._refuse(request.number, Status.UNKNOWN, "Internal error")
         else:
-            self._tell(request.number, response.results)
+            self._respond(request.number, response.results)
         finally:
             self._calling -= 1
 
-    # --- answers ---------------------------------------------------------------------------------
+    # --- responses -------------------------------------------------------------------------------
 
     def answered(self, request: _Request) -> None:
-        """Tell what the actors of a request have said."""
+        """Queue the response of a request whose actors have all responded."""
         if request.plain:
             request.answers = []
             if request.prepares:
@@ -273,11 +260,11 @@ class _Session:
             self._more.set()
             return
         results = [_result(actor, answer) for actor, answer in zip(request.actors, request.answers, strict=True)]
-        self._tell(request.number, results)
+        self._respond(request.number, results)
 
-    def _tell(self, number: int, results: list[TransactionMessageResponse]) -> None:
+    def _respond(self, number: int, results: list[TransactionMessageResponse]) -> None:
         size = sum(map(_size, results))
-        self._answer(ExchangeAnswerProto(number=number, results=results if size <= _LONG else []), size)
+        self._answer(ExchangeAnswerProto(number=number, results=results if size <= _MAX_RESPONSE else []), size)
 
     def _refuse(self, number: int, status: Status, reason: str | None) -> None:
         self._answer(ExchangeAnswerProto(number=number, status=status.value, reason=reason or ""))
@@ -287,26 +274,26 @@ class _Session:
         self._more.set()
 
     async def send_all(self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
-        """Send what is to be said, as much of it at a time as a frame may have."""
+        """Send the queued responses, as many per frame as fit."""
         while True:
-            while not (self._done or self._answers or self._greeted):
+            while not (self._done or self._answers or self._handshake_due):
                 await self._more.wait()
-            done, self._done, self._greeted = self._done, [], False
+            done, self._done, self._handshake_due = self._done, [], False
             answers = next_frame(self._answers, _FRAME)
             await stream.send_message(ExchangeAnswersProto(done=done, answers=answers))
-            self._under_way -= len(done) + len(answers)  # not before: a client may send, and read nothing
+            self._pending -= len(done) + len(answers)  # only now: backpressure on a client that does not read
             self._fewer.set()
 
 
 def _is_plain(answer: TransactionMessage | None) -> bool:
-    """Whether an answer says nothing but that it went as it should."""
+    """Return whether a response is a plain success, with no data to return."""
     if isinstance(answer, Vote):
         return answer.vote.kind is VoteKind.YES and answer.vote.state is None
     return isinstance(answer, Acknowledge) and answer.success
 
 
 def _orders(message: TransactionMessage, targets: Sequence[Target]) -> Mapping[AddressableReference, Order] | None:
-    """Return what each actor is to do, or None for a message that is no order, or for too many."""
+    """Split a Prepare, Commit or Abort by actor. Returns None for other messages and for too many targets."""
     if isinstance(message, (Commit, Abort)):
         return dict.fromkeys(map(target_of, targets), message) if len(targets) <= MOST_TARGETS else None
     if not isinstance(message, Prepare) or targets:
@@ -330,7 +317,7 @@ def _targets(request: ExchangeRequestProto) -> list[Target]:
 
 
 def _result(actor: AddressableReference, answer: TransactionMessage | None) -> TransactionMessageResponse:
-    """Return what a sender is told of one actor; without an answer, that it has failed."""
+    """Return the result for one actor. A missing response is a failure."""
     if answer is None:
         return TransactionMessageResponse(error_message=f"{actor} failed")
     error = answer.error or "refused" if isinstance(answer, Acknowledge) and not answer.success else ""
@@ -339,7 +326,7 @@ def _result(actor: AddressableReference, answer: TransactionMessage | None) -> T
 
 
 def _size(result: TransactionMessageResponse) -> int:
-    """Return how many characters there are in what may be long."""
+    """Return the total length of a result's variable-size fields."""
     vote = None if result.reply is None or result.reply.vote is None else result.reply.vote.vote
     state = "" if vote is None else vote.state or ""
     return len(result.error_message) + len(state)

@@ -1,4 +1,4 @@
-"""What may take part in transactions, and how it is found."""
+"""The interfaces that transaction participants implement, and a registry for them."""
 
 from __future__ import annotations
 
@@ -17,64 +17,65 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class TransactionParticipant(Protocol):
-    """One actor that takes part. Each of its methods may be called again for the same transaction, at any time.
+    """An actor that takes part in two-phase commit. Its methods must be idempotent for each transaction.
 
-    What it answers must be durable before it answers: after a yes it can commit whatever happens. What it raises beside
-    :class:`TransactionRefused`, or returns of another type, is logged, and no answer: it is asked again.
+    A result must be durable before it is returned: after voting yes, the participant must be able to commit even after
+    a crash. An exception other than :class:`TransactionRefused`, or a result of the wrong type, is logged, and the
+    coordinator retries.
     """
 
     async def prepare(
         self, transaction_id: TransactionId, operations: Sequence[TransactionOperation], timeout: float
     ) -> TransactionVote:
-        """Get ready and vote; ``timeout`` seconds is how long the coordinator waits for that."""
+        """Prepare the operations and vote. The coordinator waits ``timeout`` seconds for the vote."""
 
     async def commit(self, transaction_id: TransactionId) -> None:
-        """Make it so. Raises :class:`TransactionRefused` where that can never be; anything else is tried again."""
+        """Commit the transaction. Raise :class:`TransactionRefused` if it never can; other errors are retried."""
 
     async def abort(self, transaction_id: TransactionId, reason: str) -> None:
-        """Undo it. Raises :class:`TransactionRefused` where that can never be; anything else is tried again."""
+        """Roll the transaction back. Raise :class:`TransactionRefused` if it never can; other errors are retried."""
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState | None:
-        """Return how a transaction stands here, or None for one that is not known."""
+        """Return this participant's state of the transaction, or None if it does not know it."""
 
 
 @set_module("orbit_net.transactions")
 @runtime_checkable
 class ReadableParticipant(TransactionParticipant, Protocol):
-    """One that transactions may read as well. An operation of the type ``orbit.read`` wants its state with the vote."""
+    """A participant whose state transactions can read. For an ``orbit.read`` operation, its vote includes the state."""
 
     async def read(self) -> str:
-        """Return the state after what is committed, as JSON."""
+        """Return the committed state as JSON."""
 
 
 @set_module("orbit_net.transactions")
 class Participants(Protocol):
-    """The participants of one node."""
+    """The interface by which the transaction service finds the participants of its node."""
 
     def find(self, reference: AddressableReference) -> TransactionParticipant | None:
-        """Return the participant with this name, in text form, or None."""
+        """Return the participant for a reference whose key is in text form, or None."""
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
-        """Yield those that may know of a transaction."""
+        """Yield the participants that may know the transaction."""
 
     @property
     def serving(self) -> bool:
-        """Whether they take messages."""
+        """Whether the participants are ready for messages."""
 
 
 @set_module("orbit_net.transactions")
 class ParticipantRegistry:
-    """Participants of your own, by the text form of their names."""
+    """A registry of application-defined participants, by actor reference. Keys are compared in text form."""
 
     def __init__(self) -> None:
         self._participants: dict[AddressableReference, TransactionParticipant] = {}
 
     def add(self, reference: AddressableReference, participant: TransactionParticipant) -> None:
-        """Have ``participant`` get the messages for ``reference``."""
+        """Register ``participant`` to receive the messages for ``reference``."""
         self._participants[as_text(reference)] = participant
 
     def remove(self, reference: AddressableReference) -> None:
-        """Take a participant out; no effect on one that is not there."""
+        """Unregister a participant, if it is registered."""
         self._participants.pop(as_text(reference), None)
 
     def find(self, reference: AddressableReference) -> TransactionParticipant | None:
@@ -82,12 +83,12 @@ class ParticipantRegistry:
         return self._participants.get(as_text(reference))
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
-        """Yield all participants: only they can tell."""
+        """Yield all participants, since the registry does not track their transactions."""
         yield from list(self._participants.values())
 
     @property
     def serving(self) -> bool:
-        """Always true: each participant answers for itself."""
+        """Always true: the registry has nothing to recover."""
         return True
 
     def __repr__(self) -> str:
@@ -96,9 +97,9 @@ class ParticipantRegistry:
 
 @set_module("orbit_net.transactions")
 class Behaviour(Protocol):
-    """What the actors of one type do in transactions: functions of their state, without any effect.
+    """The transaction logic of one actor type, as pure functions of the actor's state.
 
-    A state is a JSON value. :class:`~orbit_net.transactions.DurableParticipants` keeps it.
+    The state is a JSON value, which :class:`~orbit_net.transactions.DurableParticipants` stores.
 
     Example::
 
@@ -114,10 +115,10 @@ class Behaviour(Protocol):
     """
 
     def initial(self, actor: AddressableReference) -> Any:
-        """Return the state of an actor that was never changed."""
+        """Return the state of an actor that no transaction has changed yet."""
 
     def apply(self, state: Any, operation: TransactionOperation) -> Any:
-        """Return the state after an operation. Raises :class:`TransactionRefused` to vote no.
+        """Return the state after an operation, or raise :class:`TransactionRefused` to vote no.
 
-        Anything else that it raises, or a state that is no JSON, is a no as well, and logged.
+        Any other exception, or a state that is not JSON, is logged and also counts as a no vote.
         """

@@ -1,8 +1,8 @@
-"""Between the messages of transactions and ``orbit.transactions``.
+"""Conversion between transaction messages and the ``orbit.transactions`` protobuf messages.
 
-Every converter has ``to_proto`` and ``from_proto``. They are inverse to each other but for what the wire has no words
-for: the kind of an actor's key (see :func:`~orbit_net.transactions.as_text`), and fractions of a millisecond.
-``from_proto`` raises :class:`~orbit_net.errors.DecodeError` whose text begins with the path of what is wrong.
+Each converter has ``to_proto`` and ``from_proto``. A round trip loses only the type of an actor's key (see
+:func:`~orbit_net.transactions.as_text`) and fractions of a millisecond. ``from_proto`` raises
+:class:`~orbit_net.errors.DecodeError`, whose message starts with the path of the invalid field.
 """
 
 from __future__ import annotations
@@ -59,14 +59,14 @@ if TYPE_CHECKING:
 
 Part = TypeVar("Part")
 
-_LONGEST: Final = 1_000
-"""Characters of a node's name: several times those of a host's. It is kept, and said again in errors and logs."""
+_MAX_NAME: Final = 1_000
+"""Maximum length of a node name. Names are cached, and appear in errors and logs."""
 
 
 def node_of(field: str, name: str) -> NodeId:
-    """Return the node with a name in any of Orbit's forms. Raises :class:`DecodeError`."""
-    if len(name) > _LONGEST:
-        raise DecodeError(f"{field}: it has {len(name)} characters; a node's name has {_LONGEST} at most")
+    """Parse a node name in any of Orbit's forms. Raises :class:`DecodeError`."""
+    if len(name) > _MAX_NAME:
+        raise DecodeError(f"{field}: a node name of {len(name)} characters exceeds the limit of {_MAX_NAME}")
     try:
         return _parsed(name)
     except ConfigurationError as error:
@@ -74,7 +74,7 @@ def node_of(field: str, name: str) -> NodeId:
 
 
 _parsed: Final = lru_cache(1_024)(NodeId.parse)
-"""Every message names the same few nodes."""
+"""Cached, because all messages repeat the same few node names."""
 
 
 def _actor(field: str, actor_type: str, key: str) -> AddressableReference:
@@ -83,26 +83,26 @@ def _actor(field: str, actor_type: str, key: str) -> AddressableReference:
 
 @set_module("orbit_net.transactions")
 class TargetConverter:
-    """An actor's name ↔ ``Target``."""
+    """Converts an actor reference to and from the protobuf message ``Target``."""
 
     @staticmethod
     def to_proto(reference: AddressableReference) -> Target:
-        """Return the message for an actor."""
+        """Encode an actor reference."""
         return Target(actor_type=reference.addressable_type, actor_key=str(reference.key))
 
     @staticmethod
     def from_proto(message: Target) -> AddressableReference:
-        """Return the actor; its key is text, or no key."""
+        """Decode an actor reference. Its key is a string key or no key."""
         return _actor("Target.actor_type", message.actor_type, message.actor_key)
 
 
 @set_module("orbit_net.transactions")
 class TransactionIdConverter:
-    """:class:`TransactionId` ↔ ``TransactionIdProto``."""
+    """Converts :class:`TransactionId` to and from ``TransactionIdProto``."""
 
     @staticmethod
     def to_proto(transaction_id: TransactionId) -> TransactionIdProto:
-        """Return the message for an id."""
+        """Encode a transaction ID."""
         return TransactionIdProto(
             id=transaction_id.id,
             coordinator_node=str(transaction_id.coordinator),
@@ -115,9 +115,9 @@ class TransactionIdConverter:
 
     @staticmethod
     def from_proto(message: TransactionIdProto) -> TransactionId:
-        """Return the id; the coordinator may be written in any of Orbit's forms."""
+        """Decode a transaction ID. The coordinator's name may be in any of Orbit's forms."""
         node = node_of("TransactionIdProto.coordinator_node", message.coordinator_node)
-        # Either may be what is refused, and the error names it.
+        # Name the invalid field in the error.
         field = "TransactionIdProto.created_at" if message.created_at < 0 else "TransactionIdProto.id"
         context = context_of(message.context.items()) if message.context else ()
         own = (message.log_id, message.number, message.previous_attempts, context)
@@ -126,11 +126,11 @@ class TransactionIdConverter:
 
 @set_module("orbit_net.transactions")
 class TransactionOperationConverter:
-    """:class:`TransactionOperation` ↔ ``TransactionOperationProto``."""
+    """Converts :class:`TransactionOperation` to and from ``TransactionOperationProto``."""
 
     @staticmethod
     def to_proto(operation: TransactionOperation) -> TransactionOperationProto:
-        """Return the message for an operation."""
+        """Encode an operation."""
         return TransactionOperationProto(
             operation_id=operation.operation_id,
             target_actor_type=operation.target_actor.addressable_type,
@@ -142,7 +142,7 @@ class TransactionOperationConverter:
 
     @staticmethod
     def from_proto(message: TransactionOperationProto) -> TransactionOperation:
-        """Return the operation; its data must be JSON."""
+        """Decode an operation. Its data must be valid JSON."""
         name = "TransactionOperationProto"
         target = _actor(f"{name}.target_actor_type", message.target_actor_type, message.target_actor_key)
         try:
@@ -166,16 +166,16 @@ def _json(field: str, text: str) -> Any:
     try:
         return read_json(text)
     except ValueError as error:
-        raise DecodeError(f"{field}: it is not JSON: {error}") from None
+        raise DecodeError(f"{field}: invalid JSON: {error}") from None
 
 
 @set_module("orbit_net.transactions")
 class TransactionVoteConverter:
-    """:class:`TransactionVote` ↔ ``TransactionVoteProto``."""
+    """Converts :class:`TransactionVote` to and from ``TransactionVoteProto``."""
 
     @staticmethod
     def to_proto(vote: TransactionVote) -> TransactionVoteProto:
-        """Return the message for a vote."""
+        """Encode a vote."""
         return TransactionVoteProto(
             vote_type=TransactionVoteProtoVoteType(int(vote.kind)),
             reason=vote.reason,
@@ -185,7 +185,7 @@ class TransactionVoteConverter:
 
     @staticmethod
     def from_proto(message: TransactionVoteProto) -> TransactionVote:
-        """Return the vote; an unknown kind is refused, for nothing may be taken for a yes."""
+        """Decode a vote. An unknown vote type is an error, so that it cannot be mistaken for a yes."""
         kind = number_of(VoteKind, "TransactionVoteProto.vote_type", message.vote_type)
         if message.state is not None:
             _json("TransactionVoteProto.state", message.state)
@@ -194,33 +194,33 @@ class TransactionVoteConverter:
 
 @set_module("orbit_net.transactions")
 class TransactionStateConverter:
-    """:class:`TransactionState` ↔ ``TransactionStateProto``."""
+    """Converts :class:`TransactionState` to and from ``TransactionStateProto``."""
 
     @staticmethod
     def to_proto(state: TransactionState) -> TransactionStateProto:
-        """Return the message for a state."""
+        """Encode a transaction state."""
         return TransactionStateProto(state_type=TransactionStateProtoStateType(int(state.kind)), details=state.details)
 
     @staticmethod
     def from_proto(message: TransactionStateProto) -> TransactionState:
-        """Return the state; an unknown kind is refused, for nobody may guess how a transaction ended."""
+        """Decode a transaction state. An unknown state type is an error, because an outcome must not be guessed."""
         kind = number_of(StateKind, "TransactionStateProto.state_type", message.state_type)
         return TransactionState(kind, message.details)
 
 
 def _milliseconds(seconds: float) -> int:
-    """Return the fewest whole milliseconds that are not less than ``seconds``; what they say comes back the same."""
+    """Convert seconds to milliseconds, rounding up. Whole milliseconds survive a round trip."""
     nearest = round(seconds * 1_000)
     return nearest if nearest / 1_000 >= seconds else nearest + 1
 
 
 @set_module("orbit_net.transactions")
 class TransactionMessageConverter:
-    """:data:`TransactionMessage` ↔ ``TransactionMessageProto``."""
+    """Converts :data:`TransactionMessage` to and from ``TransactionMessageProto``."""
 
     @staticmethod
     def to_proto(message: TransactionMessage) -> TransactionMessageProto:
-        """Return what goes over the wire."""
+        """Encode a transaction message."""
         of = TransactionIdConverter.to_proto(message.transaction_id)
         match message:
             case Prepare():
@@ -260,12 +260,12 @@ class TransactionMessageConverter:
 
     @staticmethod
     def from_proto(message: TransactionMessageProto) -> TransactionMessage:
-        """Return the message; exactly what its kind needs must be there."""
+        """Decode a transaction message. All fields that its type requires must be set."""
         for field, convert in _KINDS.items():
             part = getattr(message, field)
             if part is not None:
                 return convert(f"TransactionMessageProto.{field}", part)
-        raise DecodeError("TransactionMessageProto.message_type: none of its kinds is set")
+        raise DecodeError("TransactionMessageProto.message_type: no field of the oneof is set")
 
 
 def _id(field: str, part: Any) -> TransactionId:
@@ -313,4 +313,4 @@ _KINDS: dict[str, Callable[[str, Any], TransactionMessage]] = {
     "read": lambda field, part: Read(_id(field, part)),
     "actor_state": _actor_state,
 }
-"""How each kind is read; the names are those of the fields of the oneof."""
+"""The decoder for each field of the oneof."""

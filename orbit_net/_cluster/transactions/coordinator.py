@@ -1,4 +1,4 @@
-"""The coordinator of transactions: its core, its log, and its messages."""
+"""The two-phase commit coordinator: the application's transaction API, on top of the core, its log and a sender."""
 
 from __future__ import annotations
 
@@ -69,14 +69,15 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.transactions")
 
 
-_MOST_ANSWERS: Final = 1_000
-"""Messages on their way beside which no late voter is told that his transaction is unknown: he will ask."""
+_MAX_IN_FLIGHT: Final = 1_000
+"""Messages in flight above which late votes for unknown transactions get no Abort. The voter queries later."""
 
 
 class Dispatcher:
-    """Sends each message once at a time to each target, and gives up after ``longest`` seconds, or when votes are late.
+    """Sends the coordinator's messages, with at most one copy in flight per target.
 
-    It needs no task for a message where ``sender`` has a ``begin_broadcast`` that takes it.
+    A send times out after ``longest`` seconds, or for a Prepare after its vote timeout. If ``sender`` has
+    ``begin_broadcast``, no task is needed.
     """
 
     def __init__(self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], longest: float) -> None:
@@ -87,13 +88,12 @@ class Dispatcher:
         self._failing = LogRateLimiter(OUTAGE)
 
     def send(self, outgoing: Outgoing, take: Callable[[BroadcastResult], None]) -> None:
-        """Send to those of the targets that such a message is not on its way to, and hand the result to ``take``."""
+        """Send the message to the targets that have no copy in flight, and call ``take`` with the result."""
         message, driver = outgoing.message, self._driver
-        if outgoing.node is not None and driver.under_way >= _MOST_ANSWERS:
+        if outgoing.node is not None and driver.under_way >= _MAX_IN_FLIGHT:
             return
         identity, kind = message.transaction_id.id, type(message)
-        # The core has each told again until it answers. To one whose first message is still being tried, the next would
-        # only be more of the same.
+        # The core resends until it gets a response. Skip targets for which an earlier copy is still being retried.
         asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
         if asked:
             targets = [target for _, _, target in asked]
@@ -119,10 +119,10 @@ class Dispatcher:
         try:
             result = await self._sender.broadcast_message(targets, message, node=outgoing.node, timeout=timeout)
             check_result(result)
-        except BaseException as error:  # noqa: BLE001 - a sender of others may raise anything; it is told again
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the core resends
             reraise_fatal(error)
             level = self._failing.level(anyio.current_time(), logging.ERROR)
-            _log.log(level, "%r failed", self._sender, exc_info=True)
+            _log.log(level, "transaction sender %r failed", self._sender, exc_info=True)
             reason = error if isinstance(error, OrbitError) else OrbitError(f"{type(error).__name__} in the sender")
             return BroadcastResult(dict.fromkeys(targets, Delivery(reason)))
         return result
@@ -132,7 +132,7 @@ class Dispatcher:
 
 
 class Waiter:
-    """The owner of one transaction: :meth:`update_state` sets ``decided`` and ``finished``, :meth:`fail` sets both."""
+    """The future of a caller that is committing a transaction. It has events for the decision and for completion."""
 
     __slots__ = ("decided", "error", "finished", "identity", "retryable", "state", "states")
 
@@ -146,7 +146,7 @@ class Waiter:
         self.states: Mapping[AddressableReference, str] = {}
 
     def update_state(self, news: News) -> None:
-        """Take notice of the decision, or of the end."""
+        """Record the decision or the completion."""
         self.state = news.state
         self.retryable = news.retryable
         self.states = news.states or self.states
@@ -155,39 +155,34 @@ class Waiter:
             self.finished.set()
 
     def fail(self, error: OrbitError) -> None:
-        """Nobody will tell any more."""
+        """Wake the caller with an error, because no outcome will arrive."""
         self.error = error
         self.decided.set()
         self.finished.set()
 
     def result(self) -> TransactionState:
-        """Return how it ended, or raise that it did not end well."""
+        """Return the final state of a committed transaction, or raise."""
         state = self.state
         if state is None:
-            raise self.error or TransactionInDoubt(f"the end of {self.identity} is not known")
-        # Some have committed and one never will: neither a success, nor an abort after which all may be tried again.
+            raise self.error or TransactionInDoubt(f"the outcome of {self.identity} is unknown")
+        # A heuristic failure: some participants committed and one never will. It is neither success nor retryable.
         if state.kind is StateKind.FAILED:
             raise TransactionError(f"{self.identity} is {state}")
-        # COMMITTING is a success as well: it is decided, and those that are missing will be told.
+        # COMMITTING is a success too: the decision is durable, and the remaining participants will get it.
         if not state.kind.commits:
             raise TransactionAborted(state.details or "no reason given", retryable=self.retryable)
         return state
 
 
-class _Coordinator(Protocol):
-    async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None: ...
-
-    async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any: ...
-
-
 @set_module("orbit_net.transactions")
 class OpenTransaction:
-    """A transaction that collects operations.
+    """A transaction in progress, which collects operations until its ``async with`` block ends.
 
-    Once its block was left well ``state`` is how it ended, and ``states`` what participants were asked for, as JSON.
+    After a successful commit, ``state`` is the outcome, and ``states`` has the JSON state of each actor that was read
+    with its vote.
     """
 
-    def __init__(self, coordinator: _Coordinator, identity: TransactionId) -> None:
+    def __init__(self, coordinator: TransactionCoordinator, identity: TransactionId) -> None:
         self.id = identity
         self.state: TransactionState | None = None
         self.states: Mapping[AddressableReference, str] = {}
@@ -203,15 +198,22 @@ class OpenTransaction:
         *,
         compensation_data: Any = None,
     ) -> TransactionOperation:
-        """Add an operation with an id of its own, and return it. Raises as the coordinator's method does."""
+        """Add an operation under a new ID, and return it. Raises like :meth:`TransactionCoordinator.add_operation`.
+
+        Args:
+            target_actor: The participant.
+            operation_type: The name of the operation, as the actor's type defines it.
+            operation_data: Its argument, a JSON value.
+            compensation_data: A JSON description of how to undo it after a commit.
+        """
         operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
         await self._coordinator.add_operation(self.id, operation)
         return operation
 
     async def read(self, actor: AddressableReference) -> Any:
-        """Return the state of an actor, which is still the same when the transaction commits; or it does not commit.
+        """Return an actor's committed state. The transaction commits only if that state is still current.
 
-        What this transaction is going to do is not in it. Raises as the coordinator's method does.
+        The result excludes this transaction's own operations. Raises like :meth:`TransactionCoordinator.read`.
         """
         try:
             return await self._coordinator.read(self.id, actor)
@@ -223,8 +225,8 @@ class OpenTransaction:
         return f"<OpenTransaction {self.id}>"
 
 
-_FIRST_PAUSE: Final = 0.01
-_LONGEST_PAUSE: Final = 0.5
+_INITIAL_BACKOFF: Final = 0.01
+_MAX_BACKOFF: Final = 0.5
 
 
 class _Begin(Protocol):
@@ -233,9 +235,9 @@ class _Begin(Protocol):
 
 @set_module("orbit_net.transactions")
 class Attempts:
-    """An iterator over attempts that ends with the first that is not to be followed by another.
+    """An async iterator that yields a new transaction attempt after each retryable failure.
 
-    See :meth:`~orbit_net.transactions.TransactionCoordinator.attempts`. ``number`` counts those that were begun.
+    See :meth:`~orbit_net.transactions.TransactionCoordinator.attempts`. ``number`` is the count of attempts so far.
     """
 
     def __init__(self, begin: _Begin, within: float, random: Random | None = None) -> None:
@@ -254,7 +256,7 @@ class Attempts:
             self._end = anyio.current_time() + self._within
             await anyio.lowlevel.checkpoint()
         elif self._last.again is None:
-            raise ConfigurationError("an attempt was not made: use each by 'async with attempt as transaction'")
+            raise ConfigurationError("an attempt was not entered: use 'async with attempt as transaction'")
         elif not self._last.again:
             raise StopAsyncIteration
         else:
@@ -264,12 +266,12 @@ class Attempts:
         return self._last
 
     def pause(self) -> float:
-        """Return the seconds before the next attempt: by chance, so that those who met do not meet again."""
-        return self._random.uniform(0.0, min(_FIRST_PAUSE * 2 ** min(self.number - 1, 16), _LONGEST_PAUSE))
+        """Return the backoff before the next attempt, in seconds, with jitter so that conflicts do not repeat."""
+        return self._random.uniform(0.0, min(_INITIAL_BACKOFF * 2 ** min(self.number - 1, 16), _MAX_BACKOFF))
 
     @property
     def over(self) -> bool:
-        """Whether no further attempt may begin."""
+        """Whether the time limit for starting another attempt has passed."""
         return anyio.current_time() >= self._end
 
     def __repr__(self) -> str:
@@ -278,7 +280,7 @@ class Attempts:
 
 @set_module("orbit_net.transactions")
 class TransactionAttempt:
-    """One transaction. ``again`` says whether another one follows, once its block was left."""
+    """One attempt at a transaction, for ``async with``. Afterwards, ``again`` is whether it will be retried."""
 
     def __init__(self, block: AbstractAsyncContextManager[OpenTransaction], owner: Attempts) -> None:
         self.again: bool | None = None
@@ -318,17 +320,22 @@ class TransactionAttempt:
 
 
 _ATTEMPTS: Final = 30.0
-"""Seconds after which no further attempt begins."""
+"""The default time limit for starting another attempt, in seconds."""
 
 
 @set_module("orbit_net.transactions")
 class TransactionCoordinator(Openable):
-    """Commits operations on several actors everywhere or nowhere, whatever crashes meanwhile.
+    """Runs two-phase commit: applies operations on several actors atomically, even across crashes.
 
-    ``sender`` reaches the participants; votes and acknowledgements come in its answers, or by :meth:`receive`. The
-    decisions are kept in ``log``, in memory by default: a log on disk, as :class:`DiskLog`, is what lets a restarted
-    coordinator keep its word. Using it needs ``async with``, whose entering reads the log and tells its decisions
-    again; leaving it stops: what is decided is in the log, everything else is aborted by being unknown.
+    Use it with ``async with``. Entering recovers the log and resends unfinished decisions. On exit, decided
+    transactions stay in the log and all others are presumed aborted.
+
+    Args:
+        node_id: This node's ID, which participants query when they are in doubt.
+        sender: Sends messages to participants. Votes arrive in its responses or through :meth:`receive`.
+        log: The decision log. The default is in memory; use :class:`DiskLog` to survive a restart.
+        config: Timeouts and limits.
+        random: Source of transaction IDs and backoff jitter.
 
     Example::
 
@@ -361,48 +368,48 @@ class TransactionCoordinator(Openable):
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
         self._random = random
         self._latest_ms = 0
-        self._odd = LogRateLimiter(OUTAGE)
+        self._rejection_log = LogRateLimiter(OUTAGE)
         self._waiters: dict[TransactionId, Waiter] = {}
         self._before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Read the log and go on with what was decided. Raises :class:`StorageError`; nothing is open then."""
+        """Recover the log and resend its unfinished decisions. On :class:`StorageError` nothing stays open."""
         stored = stored_decisions(await self._driver.open())
         if stored.decisions:
-            _log.info("%s goes on with %d decisions", self.node_id, len(stored.decisions))
+            _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
         if observed.transactions is not None:
             for identity in self._core.transactions:
-                self._tell("recover", identity)
+                self._emit("recover", identity)
         return self
 
     async def aclose(self) -> None:
-        """Stop: who waits for a transaction gets :class:`TransactionInDoubt`, and the log is closed."""
+        """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`."""
         self._driver.stop()
-        # In doubt and not aborted: a decision may be on its way to the disk.
+        # In doubt, not aborted: a commit decision may be being written.
         self._end(TransactionInDoubt(f"the coordinator {self.node_id} has stopped"))
         await self._driver.close()
 
     @property
     def serving(self) -> bool:
-        """Whether it has read its log, and the log works."""
+        """Whether the log has been recovered and has not failed."""
         return self._driver.serving
 
     @property
     def failure(self) -> OrbitError | None:
-        """The first error of the log, after which nothing more is said."""
+        """The log error that stopped the coordinator, or None."""
         return self._driver.failure
 
     @property
     def under_way(self) -> int:
-        """How many transactions are not over: some may be decided, and wait for a participant that is down."""
+        """The number of unfinished transactions, including decided ones that wait for an unreachable participant."""
         return len(self._core.transactions)
 
     @property
     def unfinished(self) -> tuple[Transaction, ...]:
-        """Those transactions, the oldest first; they go on, and are for reading."""
+        """The unfinished transactions, oldest first. They are live objects and must not be modified."""
         return tuple(self._core.transactions.values())
 
     def _check(self) -> None:
@@ -413,20 +420,20 @@ class TransactionCoordinator(Openable):
         raise ConfigurationError("the coordinator is not open: use it inside 'async with TransactionCoordinator(...)'")
 
     def _on_log_failed(self, error: StorageError) -> None:
-        """Say nothing any more: what the log holds is not known, and only it may say how transactions end."""
+        """Fail all waiting callers: only the log determines outcomes, and its contents are now unknown."""
         self._end(TransactionInDoubt(f"the decision log failed: {error}"))
 
     def _end(self, error: OrbitError) -> None:
         for waiter in self._waiters.values():
             waiter.fail(error)
 
-    # --- owners ----------------------------------------------------------------------------------
+    # --- application interface -------------------------------------------------------------------
 
     async def begin_transaction(self, *, timeout: Timeout = None, previous_attempts: int = 0) -> TransactionId:
-        """Begin a transaction, whose votes may take ``timeout``, seconds or a timedelta (the config's without it).
+        """Start a transaction and return its ID. If the caller is cancelled, none is started.
 
-        Who has made more ``previous_attempts`` at the same goes first where others want the same actors. Raises
-        :class:`TransactionRefused` when too many are under way. Cancellation: none is begun.
+        ``timeout`` limits the wait for votes; the default is that of the config. A transaction with more
+        ``previous_attempts`` has priority for locks. Raises :class:`TransactionRefused` at ``max_transactions``.
         """
         votes = None if timeout is None else duration("timeout", timeout)
         await self._before_begin()
@@ -447,42 +454,44 @@ class TransactionCoordinator(Openable):
         self._core.begin(identity, home().clock(), votes)
         self._driver.nudge()
         if observed.transactions is not None:
-            from orbit_net._cluster.transactions.phase_stats import tell_begin  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.transactions.phase_stats import emit_begin  # noqa: PLC0415 - loaded only when observed
 
-            identity = tell_begin(self._core.transactions[identity], self.node_id)
+            identity = emit_begin(self._core.transactions[identity], self.node_id)
         return identity
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
-        """Add an operation; nobody is told of it yet.
+        """Add an operation to a transaction. Nothing is sent until the commit. If cancelled, it is not added.
 
-        Raises :class:`TransactionRefused` once the transaction is being committed or has ended, for an operation id
-        that it has, for one operation too many, and for two actors whose keys have the same text. Cancellation: it is
-        not added.
+        Raises:
+            TransactionRefused: The commit has started, the operation ID is a duplicate, ``max_operations`` is reached,
+                or two different actor keys have the same text form.
         """
         await anyio.lowlevel.checkpoint()
         self._check()
         self._core.add_operation(transaction_id, operation)
 
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
-        """Commit, and return when all have: COMMITTED, or COMMITTING if some take longer than the config's time.
+        """Commit a transaction and wait until all participants have applied it.
 
-        Either way it is decided, and those that are missing are told until they have it. Raises
-        :class:`TransactionAborted` when nothing of it takes effect, for a participant said no, could not be reached,
-        or was late; whoever can be reached has been told by then. Raises :class:`TransactionInDoubt` when the log
-        failed or hangs or the coordinator stopped, :class:`TransactionError` when a participant claims that it cannot
-        do what it had voted for, and :class:`TransactionRefused` when there is nothing to commit or it was asked
-        before.
-        Cancellation aborts a transaction that is not decided.
+        Returns COMMITTED, or COMMITTING if some take longer than ``completion_timeout``. In both cases the decision is
+        durable and is resent until it is acknowledged. Cancellation aborts a transaction that is not yet decided.
+
+        Raises:
+            TransactionAborted: A participant voted no, was unreachable or timed out. Nothing takes effect, and the
+                reachable participants have been notified.
+            TransactionInDoubt: The log failed or stalled, or the coordinator stopped.
+            TransactionError: A participant that voted yes reports that it cannot commit.
+            TransactionRefused: The transaction has no operations, or its commit was already requested.
         """
         return (await self._commit(transaction_id)).result()
 
     async def _commit(self, transaction_id: TransactionId) -> Waiter:
-        # No checkpoint before the core knows: who is cancelled there would leave a transaction that nobody ends.
+        # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
         self._check()
         step = self._core.commit(transaction_id, home().clock())
         waiter = self._waiters[transaction_id] = Waiter(transaction_id)
         if observed.transactions is not None:
-            self._tell("prepare", transaction_id)
+            self._emit("prepare", transaction_id)
         self._driver.do(step)
         try:
             completion = self.config.completion_timeout
@@ -492,21 +501,21 @@ class TransactionCoordinator(Openable):
                 limit.deadline = min(limit.deadline, home().clock() + completion)
                 await waiter.finished.wait()
             if not waiter.decided.is_set():
-                # The core decides in time, unless the process stood still: then it can still abort. What it has decided
-                # is only held back by a disk that hangs.
-                self._give_up(transaction_id, "its time is up")
+                # The core times out by itself unless the process was paused, so abort here. If it has already decided,
+                # only a stalled disk is delaying the result.
+                self._abort_if_undecided(transaction_id, "the transaction timed out")
                 with anyio.move_on_after(completion):
                     await waiter.decided.wait()
         finally:
             self._waiters.pop(transaction_id, None)
             if not waiter.decided.is_set():
-                self._give_up(transaction_id, "its owner was cancelled")
+                self._abort_if_undecided(transaction_id, "the caller was cancelled")
         return waiter
 
-    async def abort_transaction(self, transaction_id: TransactionId, reason: str = "its owner wants it so") -> None:
-        """Give a transaction up; those that are prepared are told until they know.
+    async def abort_transaction(self, transaction_id: TransactionId, reason: str = "aborted by caller") -> None:
+        """Abort a transaction. Prepared participants are notified until they acknowledge.
 
-        Raises :class:`TransactionRefused` for one that is decided to commit, or has ended.
+        Raises :class:`TransactionRefused` if the decision is to commit, or the transaction has ended.
         """
         await anyio.lowlevel.checkpoint()
         self._check()
@@ -516,9 +525,9 @@ class TransactionCoordinator(Openable):
     async def transaction(
         self, *, timeout: Timeout = None, previous_attempts: int = 0
     ) -> AsyncIterator[OpenTransaction]:
-        """Begin a transaction that the end of the block commits, and an exception in the block aborts.
+        """Return a context manager for a transaction that commits on normal exit and aborts on an exception.
 
-        Raises as :meth:`commit_transaction` does; an exception of the block goes on.
+        Raises like :meth:`commit_transaction`. An exception from the block propagates.
         """
         identity = await self.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
         opened = OpenTransaction(self, identity)
@@ -526,15 +535,15 @@ class TransactionCoordinator(Openable):
             yield opened
             waiter = await self._commit(identity)
         except BaseException:
-            self._give_up(identity, "its block was left by an exception")
+            self._abort_if_undecided(identity, "the transaction block raised an exception")
             raise
         opened.state, opened.states = waiter.result(), waiter.states
 
     def attempts(self, *, within: Timeout = None) -> Attempts:
         """Retry a transaction after a conflict or while a participant is unreachable, for ``within`` (default 30 s).
 
-        Each attempt is a :meth:`transaction`. What it raises goes on, unless it is ``retryable`` and there is time:
-        then the loop goes on, after a pause by chance. Who has tried more often goes first, so nobody tries for ever.
+        Each attempt is a :meth:`transaction`. After a ``retryable`` error the loop continues with jittered backoff;
+        other errors propagate. Lock priority rises with each attempt, which prevents starvation.
 
         Example::
 
@@ -547,26 +556,26 @@ class TransactionCoordinator(Openable):
         return Attempts(self.transaction, limit, self._random)
 
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
-        """Return the state of an actor after what is committed, and have the transaction depend on it.
+        """Return an actor's committed state, and add it to the transaction's read set.
 
-        If it is another one when the participants are asked, the transaction is aborted, ``retryable``. Raises what the
-        sender raises when the actor is not reached, :class:`TransactionRefused` for one that cannot be read, and as
-        :meth:`add_operation` does. Cancellation: it is not read.
+        If the state has changed by the prepare phase, the transaction aborts with a ``retryable`` error. Raises the
+        sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read, and otherwise like
+        :meth:`add_operation`.
         """
         self._check()
         answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
         if not isinstance(answer, ActorState):
-            raise TransactionRefused(f"{actor} does not say what its state is")
+            raise TransactionRefused(f"{actor} did not return its state")
         await self.add_operation(transaction_id, reading(str(uuid4()), actor, answer.state))
         return read_json(answer.state)
 
     async def snapshot(
         self, actors: Iterable[AddressableReference], *, within: Timeout = None
     ) -> dict[AddressableReference, Any]:
-        """Return the states that some actors had at one moment, with each transaction whole or not at all.
+        """Return a consistent snapshot of several actors' states.
 
-        It is a transaction that only reads, made by :meth:`attempts`, and costs as much as others. Raises as
-        :meth:`commit_transaction` does.
+        It runs as a read-only transaction with :meth:`attempts`, at the cost of a normal one. Raises like
+        :meth:`commit_transaction`.
         """
         wanted = tuple(dict.fromkeys(actors))
         states: Mapping[AddressableReference, str] = {}
@@ -577,32 +586,32 @@ class TransactionCoordinator(Openable):
             states = transaction.states
         for actor in wanted:
             if actor not in states:
-                raise TransactionRefused(f"{actor} does not say what its state is")
+                raise TransactionRefused(f"{actor} did not return its state")
         return {actor: read_json(states[actor]) for actor in wanted}
 
-    def _give_up(self, transaction_id: TransactionId, reason: str) -> None:
+    def _abort_if_undecided(self, transaction_id: TransactionId, reason: str) -> None:
         try:
             self._driver.do(self._core.abort(transaction_id, reason, anyio.current_time()))
-        # It was decided meanwhile, and is not given up any more.
+        # It has been decided in the meantime.
         except TransactionRefused as error:
-            _log.debug("a transaction was not given up: %s", error)
+            _log.debug("could not abort a transaction: %s", error)
 
-    # --- others ----------------------------------------------------------------------------------
+    # --- interface to the service ----------------------------------------------------------------
 
     async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
-        """Take what a participant on the node ``sender`` says.
+        """Process a vote or acknowledgement from a participant on the node ``sender``.
 
-        Raises :class:`TransactionRefused` for what cannot be: from one who takes no part, of another coordinator.
+        Raises :class:`TransactionRefused` if it is not from a participant, or is for another coordinator.
         """
         await anyio.lowlevel.checkpoint()
         self._check()
         self._driver.do(self._answered(message, sender, anyio.current_time()))
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
-        """Return how a transaction stands, once that is durable; one that is not known is ABORTED.
+        """Return the durable state of a transaction. An unknown one is ABORTED (presumed abort).
 
-        One that was begun with another log is UNKNOWN. Raises :class:`TransactionRefused` for one of another
-        coordinator, :class:`TransactionInDoubt` after a failure.
+        One that was started with a different log is UNKNOWN. Raises :class:`TransactionRefused` for a transaction of
+        another coordinator, and :class:`TransactionInDoubt` if the log has failed.
         """
         self._check()
         state = self._core.status(transaction_id)
@@ -613,7 +622,7 @@ class TransactionCoordinator(Openable):
         return state
 
     def report(self, transaction_id: TransactionId) -> Report | None:
-        """Return what is known of a transaction that is under way or ended lately."""
+        """Return the state and participants of an unfinished or recently finished transaction, or None."""
         transaction = self._core.get(transaction_id)
         if transaction is None:
             return None
@@ -621,20 +630,20 @@ class TransactionCoordinator(Openable):
         updated_at = max(transaction_id.created_at, int((time.time() - age) * 1_000))
         return Report(transaction.state, ReportedParticipants(transaction.participants), updated_at, transaction.homes)
 
-    # --- doing what the core says ----------------------------------------------------------------
+    # --- executing the core's steps --------------------------------------------------------------
 
     def _publish(self, news: News) -> None:
         if observed.transactions is not None:
-            self._tell("end" if news.final else "decide", news.transaction_id, news.state.kind.name.lower())
+            self._emit("end" if news.final else "decide", news.transaction_id, news.state.kind.name.lower())
         waiter = self._waiters.get(news.transaction_id)
         if waiter is not None:
             waiter.update_state(news)
 
-    def _tell(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
-        from orbit_net._cluster.transactions.phase_stats import tell_phase  # noqa: PLC0415 - few observe
+    def _emit(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
+        from orbit_net._cluster.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
 
         known = self._core.get(identity)
-        tell_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
+        emit_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
 
     def _send(self, outgoing: Outgoing) -> None:
         self._dispatcher.send(outgoing, partial(self._on_delivered, outgoing))
@@ -643,8 +652,8 @@ class TransactionCoordinator(Openable):
         identity = outgoing.message.transaction_id
         waiter = self._waiters.get(identity)
         if waiter is not None and isinstance(outgoing.message, Abort):
-            # An owner waits for those who can be reached, so that what it does next does not meet their locks. Those
-            # who cannot are told for as long as it takes, and nobody waits for that.
+            # The caller waits for one round of Aborts, so that its next transaction does not hit their locks.
+            # Unreachable participants are retried in the background.
             waiter.finished.set()
         now = home().clock()
         for target, delivery in result.deliveries.items():
@@ -660,11 +669,16 @@ class TransactionCoordinator(Openable):
         return self._core.acknowledge(message, now)
 
     def _take(self, step: Callable[[], CoordinatorStep]) -> None:
-        """Do what follows from an answer; one that cannot be is noted and left at that."""
+        """Execute the step that a response causes. An invalid response is logged and ignored."""
         try:
             self._driver.do(step())
         except TransactionRefused as error:
-            _log.log(self._odd.level(anyio.current_time()), "an answer to %s was refused: %s", self.node_id, error)
+            _log.log(
+                self._rejection_log.level(anyio.current_time()),
+                "coordinator %s rejected a participant's response: %s",
+                self.node_id,
+                error,
+            )
 
     def __repr__(self) -> str:
         return f"<TransactionCoordinator {self.node_id} {self._driver.state}, {self.under_way} transactions>"

@@ -1,4 +1,4 @@
-"""What coordinators and participants do alike with what their cores say."""
+"""The driver that coordinators and participants share: it persists, sends and times what their cores return."""
 
 from __future__ import annotations
 
@@ -29,20 +29,25 @@ Answer = TypeVar("Answer")
 
 
 class Core(Protocol[Record]):
-    """What has to be done as time goes by; see :mod:`orbit_net._cluster.transactions.core`."""
+    """The timer interface of the coordinator core and the participant core."""
 
     def due(self) -> float | None:
-        """Return when :meth:`tick` has something to do, or None while there is nothing."""
+        """Return when :meth:`tick` must next be called, or None."""
 
     def tick(self, now: float) -> Step[Record]:
-        """Let time pass."""
+        """Process the timers that are due."""
 
 
 class CoreDriver(Generic[Record]):
-    """Owns the log, the clock and the tasks of one core.
+    """Owns the log, the timer and the tasks of one core.
 
-    ``send`` begins to send a message, ``publish`` takes the news of a step, ``failed`` the first error of the log: from
-    then on nothing is said any more, for only the log knows what is true. ``kind`` is as of :class:`TaskOwner`.
+    Args:
+        kind: The owner's name in errors, as for :class:`TaskOwner`.
+        core: The state machine.
+        log: Its log.
+        send: Starts sending a message.
+        publish: Receives each notification once it is durable.
+        failed: Receives the first log error. Nothing is sent after it, since the log's contents are unknown.
     """
 
     def __init__(
@@ -65,12 +70,12 @@ class CoreDriver(Generic[Record]):
         self._failed = failed
         self._open = False
         self._in_flight: set[Hashable] = set()
-        self._asking: dict[Cancellable, None] = {}  # in the order in which they began
+        self._asking: dict[Cancellable, None] = {}  # in start order
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Any:
-        """Return what the log holds, and serve. Raises :class:`StorageError`; everything is closed then."""
+        """Load the log, start the tasks and return the log's contents. On :class:`StorageError` nothing stays open."""
         await self._tasks.open()
         try:
             stored = await self._journal.load()
@@ -84,7 +89,7 @@ class CoreDriver(Generic[Record]):
         return stored
 
     async def close(self) -> None:
-        """End the tasks, write what is left, and close the log."""
+        """Stop the tasks, flush the remaining records and close the log."""
         self.stop()
         self._cancel()
         try:
@@ -93,22 +98,22 @@ class CoreDriver(Generic[Record]):
             await self._journal.close()
 
     def stop(self) -> None:
-        """Do nothing any more of what the core says. Does not wait."""
+        """Stop executing steps. Does not wait."""
         self._open = False
 
     @property
     def serving(self) -> bool:
-        """Whether the log is read, and works."""
+        """Whether the log has been loaded and has not failed."""
         return self._open and self.failure is None
 
     @property
     def state(self) -> str:
-        """What a ``repr`` says of it."""
+        """A word for the owner's ``repr``."""
         return "failed" if self.failure is not None else "serving" if self._open else "closed"
 
     def _fail(self, error: StorageError) -> None:
         self.failure = error
-        # A Prepare that a transport tries again would lock actors for a coordinator that cannot decide any more.
+        # A retried Prepare would lock actors for a coordinator that can no longer decide.
         self._cancel()
         if self._failed is not None:
             self._failed(error)
@@ -120,8 +125,8 @@ class CoreDriver(Generic[Record]):
     # --- steps -----------------------------------------------------------------------------------
 
     def do(self, step: Step[Record]) -> None:
-        """Send what may be sent now, persist, then send and publish the rest. Never waits."""
-        # What a core says after the log has failed rests on records that may not be there.
+        """Execute a step: send its immediate messages, persist, then send and publish the rest. Never waits."""
+        # After a log failure, the core's output depends on records that may be lost.
         if not self.serving:
             return
         if step.now:
@@ -140,13 +145,12 @@ class CoreDriver(Generic[Record]):
             self._send(outgoing)
 
     def reply(self, step: Step[Record], take: Callable[[TransactionMessage], None]) -> None:
-        """Do a step, and hand the first of its messages to ``take``, for somebody who has asked for it. Never waits.
+        """Execute a step, but pass its first message to ``take`` instead of sending it. Never waits.
 
-        That is once what the message rests on is durable, and never if it will not be.
+        ``take`` is called once the records that the message depends on are durable, and never if the log fails.
         """
         if step.now:
-            # The acknowledgement of an abort. It rests on no record: a participant that forgets the abort in a crash is
-            # in doubt again, asks, and hears that nobody knows the transaction, which is an abort (presumed abort).
+            # The acknowledgement of an abort depends on no record: after a crash, presumed abort gives the same result.
             self._journal.submit(step, partial(self._follow, step))
             take(step.now[0].message)
         else:
@@ -156,18 +160,18 @@ class CoreDriver(Generic[Record]):
     def _reply(self, step: Step[Record], take: Callable[[TransactionMessage], None]) -> None:
         first, *others = step.after
         take(first.message)
-        if others or step.news:  # most steps have the answer, and nothing else to say
+        if others or step.news:  # most steps have only the response
             self._follow(replace(step, after=tuple(others)))
 
     async def sync(self) -> None:
-        """Wait until everything that the core has said is durable. Raises :class:`StorageError` if it never will be.
+        """Wait until all of the core's records are durable. Raises :class:`StorageError` if the log fails.
 
-        Whoever asks for a state waits for this: the core is ahead of the disk, and a crash may take back what it knows.
+        Call this before revealing the core's state, which is ahead of the disk.
         """
         await self._journal.written(Step())
 
     def nudge(self) -> None:
-        """Take notice that the core may have something to do earlier than before."""
+        """Reschedule the timer, because the core's next deadline may be earlier."""
         self._alarm.nudge()
 
     def _tick(self) -> None:
@@ -176,21 +180,21 @@ class CoreDriver(Generic[Record]):
     # --- messages --------------------------------------------------------------------------------
 
     def in_flight(self, key: Hashable) -> bool:
-        """Whether a message that was begun under this key is still on its way."""
+        """Return whether a message with this key is in flight."""
         return key in self._in_flight
 
     @property
     def under_way(self) -> int:
-        """How many messages are on their way, each target counted."""
+        """The number of messages in flight, counting each target."""
         return len(self._in_flight)
 
     def ask(
         self, keys: Collection[Hashable], ask: Callable[[], Awaitable[Answer]], take: Callable[[Answer], None]
     ) -> None:
-        """Await ``ask()`` in a task of its own, and hand what it returns to ``take``; no effect once this is closed.
+        """Await ``ask()`` in a new task and pass the result to ``take``. Does nothing once the driver is closed.
 
-        ``keys`` are in flight until the answer is there, and not while it is taken: what follows from it may be the
-        same message once more. The first error of the log ends all that is under way.
+        ``keys`` are in flight until just before ``take`` runs, so that it can resend the same message. A log error
+        cancels the task.
         """
         if self._tasks.running:
             self._in_flight.update(keys)
@@ -202,9 +206,9 @@ class CoreDriver(Generic[Record]):
         post: Callable[[Callable[[Answer | None], None]], Cancellable | None],
         take: Callable[[Answer], None],
     ) -> bool:
-        """Do as :meth:`ask` without a task: ``post`` begins, and calls what it is given with the answer, later.
+        """Like :meth:`ask`, but without a task: ``post`` starts the request and later calls its argument.
 
-        It does so with None once what it returns is cancelled. Return False where it returns None, and has not begun.
+        That callback gets the response, or None after cancellation. Returns False if ``post`` declines with None.
         """
         if not self._tasks.running:
             return True
@@ -229,7 +233,7 @@ class CoreDriver(Generic[Record]):
         scope = anyio.CancelScope()
         self._asking[scope] = None
         try:
-            with scope, detached():  # a message outlives the call that it follows from
+            with scope, detached():  # a message outlives the call that caused it
                 answer = await ask()
         finally:
             del self._asking[scope]

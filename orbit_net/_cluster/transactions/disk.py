@@ -1,4 +1,4 @@
-"""Logs on disk: each is a log in memory, and the records that make it again."""
+"""Durable transaction logs: an in-memory log whose records are also written to a write-ahead log."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 
 
 _PIECE: Final = 64
-"""Records of a checkpoint that are encoded at one go: the event loop waits for the interpreter so long, some 0.3 ms."""
+"""Checkpoint records encoded per chunk. Encoding holds the GIL, so this bounds event loop stalls to about 0.3 ms."""
 
 _DECISIONS_LOST: Final = (
-    "Nobody may guess how the transactions in it end, so do not use an older copy: move the directory away and start "
-    "with a new one. Participants in doubt will say so, and 'orbit-net tx resolve' ends it for them"
+    "Do not restore an older copy, which could reverse commit decisions: move the directory away and start with a new "
+    "one. Participants that are in doubt will log a warning; finish their transactions with 'orbit-net tx resolve'"
 )
 _VOTES_LOST: Final = (
     "Only this directory has the states of its actors, and an older copy lacks what was committed since. Move the "
@@ -62,7 +62,7 @@ _VOTES: Final = _Kind("votes", KeptRecord, VOTE_TABLES, _VOTES_LOST)
 
 
 class _Content(Protocol):
-    """What a log holds, in memory."""
+    """The in-memory contents of a log."""
 
     def write(self, records: Any) -> None: ...
 
@@ -70,7 +70,7 @@ class _Content(Protocol):
 
 
 class _DiskRecords:
-    """A :class:`~orbit_net._cluster.wal.RecordLog` of what is written to ``content``."""
+    """Writes records both to ``content`` and to a write-ahead log, from which it recovers them."""
 
     blocking = True
 
@@ -85,10 +85,10 @@ class _DiskRecords:
         path = self._log.path
         # The database of format 1 that this log replaces.
         self._database = path.with_suffix(".db") if path.name == kind.name else None
-        self._lock = Lock()  # a checkpoint has the content behind one batch, not amid two
+        self._lock = Lock()  # a checkpoint must see the contents between two batches
 
     def _read(self) -> None:
-        """Raises :class:`StorageError`, and :class:`StorageDamaged` for what is not as it was written."""
+        """Recover the contents. Raises :class:`StorageError`, or :class:`StorageDamaged` for corruption."""
         check_folder(self._log.path, TRANSACTION_LOG, self._files)
         batches = self._log.load()
         try:
@@ -147,11 +147,11 @@ class _DiskRecords:
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether the log is several times as large as what it says: then a checkpoint costs each record little."""
+        """Whether the log is several times larger than its contents, so that a checkpoint's cost is amortised."""
         return self._log.checkpoint_due
 
     def checkpoint(self) -> None:
-        """Store the content, and forget the records that made it. Others may be written meanwhile, by another thread.
+        """Write a checkpoint and discard the records that it covers. Another thread may write meanwhile.
 
         Raises :class:`StorageError`.
         """
@@ -160,7 +160,7 @@ class _DiskRecords:
         self._log.checkpoint(_pieces(records), first=first)
 
     def close(self) -> None:
-        """Close the files, and let other processes in."""
+        """Close the files and release the directory lock."""
         self._log.close()
 
     def __repr__(self) -> str:
@@ -174,15 +174,14 @@ def _pieces(records: Iterator[AnyRecord]) -> Iterator[bytes]:
 
 @set_module("orbit_net.transactions")
 class DiskLog(_DiskRecords):
-    """The decisions of one coordinator in ``directory``: each from when it is made until all have carried it out.
+    """A coordinator's decision log on disk. It keeps each commit decision until all participants acknowledge it.
 
-    ``writes`` counts the batches, each of which waits for the disk once: decisions divided by this is the batching.
-    What was acknowledged is read again, or :meth:`load` raises :class:`StorageDamaged` and says what to do. ``files``
-    and ``random`` are for simulations.
+    Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageDamaged` with a remedy. ``writes`` counts
+    the batches, each with one sync. ``files`` and ``random`` are for simulations.
 
     If ``directory`` is called ``decisions``, :meth:`load` migrates a ``decisions.db`` of format 1 beside it, and keeps
     that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files and no log, is
-    refused with :class:`StorageError`.
+    rejected with :class:`StorageError`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -190,24 +189,24 @@ class DiskLog(_DiskRecords):
         super().__init__(self._decisions, directory, _DECISIONS, files, random)
 
     def load(self) -> StoredDecisions:
-        """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
+        """Open the directory, creating it if needed, and return its decisions. Raises :class:`StorageError`."""
         self._read()
         self._decisions.log_id = self._log.log_id
         stored = self._decisions.load()
-        self._log.append([encode_record(Opened(stored.opened))])  # before a number of this opening is given
+        self._log.append([encode_record(Opened(stored.opened))])  # before any number of this opening is issued
         return stored
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Keep or forget decisions, for good when this returns. Raises :class:`StorageError`."""
+        """Append the records and return once they are durable. Raises :class:`StorageError`."""
         self._write(records)
 
 
 @set_module("orbit_net.transactions")
 class DiskVoteLog(_DiskRecords):
-    """The votes and the states of one node's participants in ``directory``; as :class:`DiskLog` otherwise.
+    """The vote log of a node's participants on disk: in-doubt votes, actor states and the history of commits.
 
-    A commit is one record: the new state, the memory of it, and the end of the vote. The states are in memory as well.
-    If ``directory`` is called ``votes``, a ``votes.db`` of format 1 beside it is migrated.
+    A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, a
+    ``votes.db`` of format 1 beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -215,12 +214,12 @@ class DiskVoteLog(_DiskRecords):
         super().__init__(self._votes, directory, _VOTES, files, random)
 
     def load(self) -> Stored:
-        """Open the directory, which is made, and return what it holds. Raises :class:`StorageError`."""
+        """Open the directory, creating it if needed, and return its contents. Raises :class:`StorageError`."""
         self._read()
         return self._votes.load()
 
     def write(self, records: Sequence[VoteRecord]) -> None:
-        """Keep what the records say, for good when this returns. Raises :class:`StorageError`."""
+        """Append the records and return once they are durable. Raises :class:`StorageError`."""
         self._write(records)
 
 

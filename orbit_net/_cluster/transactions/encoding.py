@@ -1,4 +1,4 @@
-"""The records of logs as bytes, and back."""
+"""The JSON encoding of transaction log records."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ _RECORDS: Final[Mapping[str, Callable[..., AnyRecord]]] = {
 
 
 def encode_record(record: AnyRecord) -> bytes:
-    """Return a line of JSON that :func:`decode_record` reads."""
+    """Encode a record as one line of JSON."""
     return write_json([type(record).__name__.lower(), *_fields(record)]).encode()
 
 
@@ -78,7 +78,7 @@ def _fields(record: AnyRecord) -> tuple[Any, ...]:
 
 
 def decode_record(data: bytes) -> AnyRecord:
-    """Return what :func:`encode_record` was given."""
+    """Decode the output of :func:`encode_record`."""
     kind, *fields = read_json(data)
     return _RECORDS[kind](*fields)
 
@@ -102,7 +102,7 @@ def _identity(fields: list[Any]) -> TransactionId:
 
 
 def _actor_to_json(reference: AddressableReference) -> list[Any]:
-    """The kind of the key is kept: the directory may place actors by it."""
+    """Encode an actor reference with the type of its key, on which placement may depend."""
     key = reference.key
     if isinstance(key, NoKey):
         return [reference.addressable_type, "n", None]

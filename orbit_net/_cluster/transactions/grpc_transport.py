@@ -1,4 +1,4 @@
-"""Sends the messages of transactions over gRPC."""
+"""The gRPC sender of transaction messages."""
 
 from __future__ import annotations
 
@@ -55,15 +55,21 @@ _log = logging.getLogger("orbit_net.transactions")
 
 @set_module("orbit_net.transactions")
 class GrpcTransactionMessageSender(Openable):
-    """Sends to actors wherever the ``resolver`` places them, over a pool of connections to their nodes.
+    """Sends transaction messages to actors over gRPC, through a connection pool.
 
-    ``config`` makes a pool of the sender's own, which lives as long as the sender is entered: every five minutes it
-    closes connections that were idle for ten, and it leaves nodes alone that fail again and again (its circuit
-    breaker). ``balancing``, ``tls`` and ``interceptors`` are that pool's, as in
-    :class:`~orbit_net.client.ConnectionPool`; ``security`` has its ``tls``, and proves on each connection which node
-    this is. A ``pool`` that is given is used instead, with what it has, and left to its owner. Which kinds of message
-    are tried again is in :func:`~orbit_net.transactions.retry_table`. All methods may be used by many tasks at once,
-    and cancelled.
+    Use it with ``async with``. Its methods may be called concurrently and cancelled. Its own pool has a circuit
+    breaker, and every five minutes closes connections that have been idle for ten.
+    :func:`~orbit_net.transactions.retry_table` shows which messages are retried.
+
+    Args:
+        node_id: This node's ID.
+        resolver: Finds each actor's node and that node's address.
+        config: Connection, timeout and retry settings of the sender's own pool.
+        pool: An existing pool to use instead. It is not closed, and excludes the other pool options.
+        balancing: Load balancing policy of the own pool.
+        tls: TLS settings of the own pool.
+        interceptors: Client interceptors of the own pool.
+        security: Authenticates this node on each connection, and has its own TLS settings.
 
     Example::
 
@@ -86,7 +92,7 @@ class GrpcTransactionMessageSender(Openable):
         options = {"balancing": balancing, "tls": tls, "interceptors": interceptors or None, "security": security}
         for name, value in {"config": config, **options}.items():
             if pool is not None and value is not None:
-                raise ConfigurationError(f"give {name} or a pool, not both: the pool has its own")
+                raise ConfigurationError(f"pass {name} or a pool, not both: the pool has its own")
         self.node_id = node_id
         self.resolver = resolver
         self._lookup = Lookup(resolver)
@@ -103,11 +109,11 @@ class GrpcTransactionMessageSender(Openable):
         self._tasks = TaskOwner("a sender")
         self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self._tasks, self._call_node)
         self.by_hand: dict[TransactionId, int] = {}
-        """How many messages are on their way of each transaction that no log knows; their participants may ask."""
+        """The messages in flight of each manually coordinated transaction, which participants may try to verify."""
         self._unreached = KeyedLogRateLimiter()
 
     async def open(self) -> Self:
-        """Begin, with a pool of its own where none was given."""
+        """Open the sender, and its pool unless that was passed in."""
         with opening("a sender"):
             if self._own_pool:
                 await self.pool.open()
@@ -115,7 +121,7 @@ class GrpcTransactionMessageSender(Openable):
         return self
 
     async def aclose(self) -> None:
-        """End what is being sent, and the pool where it is its own."""
+        """Cancel the messages in flight, and close the pool unless that was passed in."""
         try:
             await self._tasks.close()
         finally:
@@ -123,10 +129,9 @@ class GrpcTransactionMessageSender(Openable):
                 await self.pool.aclose()
 
     async def start_background_tasks(self) -> None:
-        """Return at once: the pool's cleanup runs from the beginning of the block to its end.
+        """Do nothing: the pool's cleanup task already runs while the sender is open. Provided for Orbit-RS code.
 
-        Orbit-RS begins it by a call, which may stand here as well. Raises :class:`ConfigurationError` outside the
-        block, where nobody would end such a task.
+        Raises :class:`ConfigurationError` if the sender is not open.
         """
         await anyio.lowlevel.checkpoint()
         if not self.pool.running:
@@ -140,15 +145,23 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId | None = None,
         timeout: Timeout = None,
     ) -> TransactionMessage | None:
-        """Send to one actor, on ``node`` if given and else where the resolver says, and return what it says to that.
+        """Send a message to one actor and return its reply.
 
-        ``timeout`` in seconds or as a timedelta, over all attempts. None is returned where the answer comes as a
-        message of its own, as from nodes of Orbit-RS. Raises what the resolver raises; :class:`RpcError` and
-        :class:`ConnectError` when the node was not reached, retries included (``retryable`` tells whether later may
-        help); and :class:`TransactionRefused` when the actor refuses. Cancellation: the message may have arrived or
-        not.
+        The result is None if the reply comes as a separate message, as it does from Orbit-RS. If the caller is
+        cancelled, the message may or may not have arrived. Errors of the resolver propagate.
+
+        Args:
+            target: The actor.
+            message: The message.
+            node: The actor's node, if known. Otherwise the resolver finds it.
+            timeout: Limit over all attempts, in seconds or as a timedelta.
+
+        Raises:
+            RpcError: The call failed despite retries; see its ``retryable``.
+            ConnectError: The node is unreachable.
+            TransactionRefused: The actor rejected the message.
         """
-        # A coordinator has a node, and no place in the directory of actors.
+        # Coordinators are addressed by node; they are not in the actor directory.
         where = await self._lookup.resolve_addressable(target) if node is None else node
         stub = await self._stub(where, self._retries[type(message)])
         name = TargetConverter.to_proto(target)
@@ -170,7 +183,7 @@ class GrpcTransactionMessageSender(Openable):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
             extra = {"message_type": kind, "actor": str(target), "peer": str(where), "milliseconds": took}
             _log.debug("sent %s to %s (%.0f ms)", kind, target, took, extra=extra)
-        # It has arrived, and the actor has said no: to try again would change nothing.
+        # The actor rejected the message, so a retry would not help.
         if delivery.error is not None:
             raise delivery.error
         return delivery.reply
@@ -183,11 +196,17 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId | None = None,
         timeout: Timeout = None,
     ) -> BroadcastResult:
-        """Send to all ``targets``: one request to each node for a thousand of them that it has, to all nodes at once.
+        """Send a message to many actors, with one request per node and 1,000 targets, to all nodes concurrently.
 
-        Each node gets the operations of its own actors only. Never raises for a target: the result says for each how it
-        went, and its ``raise_for_failures()`` raises. Where not one was reached, the log has a WARNING, and one a
-        minute while that is repeated. Cancellation: each message may have arrived or not.
+        Each node receives only its own actors' operations. Failures are reported per target in the result, whose
+        ``raise_for_failures()`` raises them. If no target is reached, a warning is logged, at most once a minute. If
+        the caller is cancelled, each message may or may not have arrived.
+
+        Args:
+            targets: The actors.
+            message: The message.
+            node: The node of all the actors, if known.
+            timeout: Limit over all attempts, in seconds or as a timedelta.
         """
         wanted = tuple(dict.fromkeys(targets))
         found: dict[AddressableReference, Delivery] = {}
@@ -200,7 +219,7 @@ class GrpcTransactionMessageSender(Openable):
         if requests:
             await gather(self._to_node, requests)
         result = BroadcastResult({target: found[target] for target in wanted})
-        self._note(type(message).__name__, frozenset(by_node), result)
+        self._log_broadcast(type(message).__name__, frozenset(by_node), result)
         return result
 
     def begin_broadcast(
@@ -212,25 +231,31 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId | None = None,
         timeout: float,
     ) -> PostedBroadcast | None:
-        """Begin a broadcast without a task for it; ``take`` is called with its result, or None if it is cancelled.
+        """Start a broadcast without a task, or return None if :meth:`broadcast_message` must be used instead.
 
-        None is returned, and nothing sent, where :meth:`broadcast_message` has to do it: for the first messages to a
-        node, for nodes of Orbit-RS, and for large messages. ``targets`` are different ones.
+        That is the case for the first messages to a node, for Orbit-RS nodes and for large messages.
+
+        Args:
+            targets: The actors, without duplicates.
+            message: The message.
+            take: Called with the result, or with None if the broadcast is cancelled.
+            node: The node of all the actors, if known.
+            timeout: Limit over all attempts, in seconds.
         """
         if not message.transaction_id.log_id:
             return None
 
-        def told(result: BroadcastResult | None) -> None:
+        def on_result(result: BroadcastResult | None) -> None:
             assert posted is not None
             if result is not None and (self._unreached or not posted.smooth or _log.isEnabledFor(logging.INFO)):
-                self._note(type(message).__name__, posted.nodes, result)
+                self._log_broadcast(type(message).__name__, posted.nodes, result)
             take(result)
 
-        posted = self._exchanges.begin(targets, message, told, node=node, timeout=timeout)
+        posted = self._exchanges.begin(targets, message, on_result, node=node, timeout=timeout)
         return posted
 
-    def _note(self, kind: str, nodes: frozenset[NodeId], result: BroadcastResult) -> None:
-        """Tell the log of a broadcast; a coordinator repeats those that reach nobody until they do."""
+    def _log_broadcast(self, kind: str, nodes: frozenset[NodeId], result: BroadcastResult) -> None:
+        """Log a broadcast. Total failures are rate limited, because a coordinator keeps resending."""
         level = logging.INFO
         if result.reached_nobody:
             level = self._unreached.level((kind, nodes), anyio.current_time())
@@ -241,7 +266,7 @@ class GrpcTransactionMessageSender(Openable):
             _log.log(level, "broadcast %s to %d nodes: %s", kind, len(nodes), result, extra=extra)
 
     async def get_stats(self) -> PoolStats:
-        """Return the counts of the pool."""
+        """Return the statistics of the connection pool."""
         return await self.pool.get_stats()
 
     # --- nodes -----------------------------------------------------------------------------------
@@ -249,7 +274,7 @@ class GrpcTransactionMessageSender(Openable):
     async def _grouped(
         self, targets: Sequence[AddressableReference], found: dict[AddressableReference, Delivery]
     ) -> dict[NodeId, list[AddressableReference]]:
-        """Ask the resolver for those it does not know already, at once; who is nowhere is ``found`` to have failed."""
+        """Group the targets by node, resolving uncached ones concurrently. Failures are recorded in ``found``."""
         cached = self._lookup.cached_owner
         places: dict[AddressableReference, NodeId | None] = {target: cached(target) for target in targets}
 
@@ -273,7 +298,7 @@ class GrpcTransactionMessageSender(Openable):
         return TransactionServiceStub(connection, retry=policy or False)
 
     async def _by_hand(self, transaction_id: TransactionId, call: Awaitable[Response]) -> Response:
-        """Await a call, and own up to its transaction meanwhile: the coordinator of this node does not know it."""
+        """Await a call while its manually coordinated transaction is registered, so that it can be verified."""
         self.by_hand[transaction_id] = self.by_hand.get(transaction_id, 0) + 1
         try:
             return await call
@@ -291,9 +316,9 @@ class GrpcTransactionMessageSender(Openable):
         found: dict[AddressableReference, Delivery],
         policy: RetryPolicy | None,
     ) -> None:
-        """Send one request, and enter into ``found`` how it went for each target."""
+        """Send one request to a node, and record each target's outcome in ``found``."""
         if isinstance(message, Prepare):
-            # A request does not grow with what other nodes are asked, nor do their operations concern this one.
+            # Send each node only its own operations.
             message = message.narrowed(targets)
         try:
             stub = await self._stub(node, policy)
@@ -309,8 +334,8 @@ class GrpcTransactionMessageSender(Openable):
             deliveries = deliveries_of(response, request.targets, message)
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
             error = contained(raised, node, _log)
-            _log.debug("%s did not reach %s: %s", type(message).__name__, node, error)
-            # One request, and one fate for all that it was for.
+            _log.debug("failed to send %s to %s: %s", type(message).__name__, node, error)
+            # The failure of the request applies to all its targets.
             deliveries = [Delivery(error)] * len(targets)
         if deliveries is None:
             await self._one_by_one(node, targets, message, timeout, found)
@@ -322,21 +347,23 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId,
         targets: list[AddressableReference],
         message: TransactionMessage,
-        until: float,
+        deadline: float,
         found: dict[AddressableReference, Delivery],
         *,
         failed: OrbitError | None,
     ) -> None:
-        """Do what is left of a message that an exchange has not delivered; an attempt that has failed there counts."""
+        """Deliver by a unary call what an exchange stream did not. A failed attempt there counts against the
+        retries.
+        """
         policy = self._retries[type(message)]
         if failed is not None:
             pause = 0.0 if policy is None else policy.backoffs[0]
-            if policy is None or not failed.retryable or until <= anyio.current_time() + pause:
+            if policy is None or not failed.retryable or deadline <= anyio.current_time() + pause:
                 found.update(dict.fromkeys(targets, Delivery(failed)))
                 return
             await anyio.sleep(pause)
             policy = _without_first(policy)
-        await self._to_node(node, targets, message, max(0.0, until - anyio.current_time()), found, policy)
+        await self._to_node(node, targets, message, max(0.0, deadline - anyio.current_time()), found, policy)
 
     async def _one_by_one(
         self,
@@ -346,18 +373,18 @@ class GrpcTransactionMessageSender(Openable):
         timeout: Timeout,
         found: dict[AddressableReference, Delivery],
     ) -> None:
-        """Find out which targets failed at a node that only counts them: to repeat a message is harmless."""
+        """Resend to each target separately, for a node that reports only a failure count. Duplicates are harmless."""
 
         async def send(target: AddressableReference, own: TransactionMessage) -> None:
             try:
                 found[target] = Delivery(None, await self.send_message(target, own, node=node, timeout=timeout))
-            except BaseException as error:  # noqa: BLE001 - likewise
+            except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
                 found[target] = Delivery(contained(error, node, _log))
 
         await gather(send, list(zip(targets, for_each(message, targets), strict=True)))
 
     def _milliseconds(self, timeout: Timeout) -> int:
-        # Of one attempt, and not of all: after that time nobody listens to this answer any more.
+        # The timeout of one attempt, after which its response is no longer awaited.
         limit = self.pool.config.request_timeout
         return int(1_000 * (limit if timeout is None else max(0.0, min(timeout_of(timeout), limit))))
 
@@ -366,7 +393,7 @@ class GrpcTransactionMessageSender(Openable):
 
 
 def _without_first(policy: RetryPolicy) -> RetryPolicy | None:
-    """Return what a policy has left after its first retry has begun: that one is an attempt, and not a retry, now."""
+    """Return the policy that remains after the first attempt has been used up, or None if it allows no retry."""
     if policy.max_attempts <= 2:
         return None
     delay, longest = policy.backoffs

@@ -1,4 +1,4 @@
-"""Writes what cores want written, in order, and lets follow what has to wait for it."""
+"""Ordered group commit of transaction records, with callbacks that run once the records are durable."""
 
 from __future__ import annotations
 
@@ -27,35 +27,35 @@ Record = TypeVar("Record")
 _log = logging.getLogger("orbit_net.transactions")
 
 _LAZY: Final = 256
-"""Lazy records that wait for company before they are written for their own sake."""
+"""Maximum lazy records to buffer before they are written on their own."""
 
 
 class Log(Protocol):
-    """What any log can do; see :class:`~orbit_net.transactions.DecisionLog`."""
+    """The methods that decision logs and vote logs share; see :class:`~orbit_net.transactions.DecisionLog`."""
 
     blocking: bool
 
     def load(self) -> Any:
-        """Open the log, and return what it holds."""
+        """Open the log and return its contents."""
 
     def write(self, records: Sequence[Any]) -> None:
-        """Return when all of these are durable."""
+        """Append the records and return once they are durable."""
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether the log wants to be made shorter."""
+        """Whether :meth:`checkpoint` should be called."""
 
     def checkpoint(self) -> None:
-        """Make it shorter, while others are written."""
+        """Compact the log. Writes may happen concurrently."""
 
     def close(self) -> None:
-        """Let go of what was opened."""
+        """Release the log's resources."""
 
 
 class Journal(Generic[Record]):
-    """The order of one log. While a batch is being written the next one gathers: one wait for the disk for all of it.
+    """Writes one log's records in order. Records that arrive during a write form the next batch (group commit).
 
-    ``failed`` is called once, with the first error of the log; nothing follows after it.
+    ``failed`` is called once, with the first log error. Nothing is written after it.
     """
 
     def __init__(self, log: Log, failed: Callable[[StorageError], None]) -> None:
@@ -68,29 +68,29 @@ class Journal(Generic[Record]):
         self._closed = False
         self._work = Signal()
         self._grown = Signal()
-        self._waiting: dict[anyio.Event, None] = {}  # in their order, and so they are told
+        self._waiting: dict[anyio.Event, None] = {}  # woken in insertion order
 
     async def load(self) -> Any:
-        """Return what the log holds. Raises :class:`StorageError`."""
+        """Return the log's contents. Raises :class:`StorageError`."""
         if self._log.blocking:
             return await to_thread.run_sync(self._log.load)
         return self._log.load()
 
     def submit(self, step: Step[Record], follow: Callable[[], None]) -> None:
-        """Call ``follow`` when the records of this step and of all before it are durable: at once if they are.
+        """Call ``follow`` once the records of this step and all earlier ones are durable, possibly immediately.
 
-        Never waits. After the log has failed or was closed ``follow`` is not called any more.
+        Never waits. ``follow`` is not called if the log fails or is closed.
         """
         if self.failure is not None or self._closed:
             return
         records = step.records
-        # Before the others, which came later: the order of the log is the order of the steps.
+        # Buffered lazy records go first, to keep the order of the steps.
         if records and self._lazy:
             records, self._lazy = (*self._lazy, *records), []
         self._lazy.extend(step.lazy)
         if len(self._lazy) > _LAZY:
             records, self._lazy = (*records, *self._lazy), []
-        # Nothing before it is on its way to the disk, and it adds nothing.
+        # Nothing to write and nothing to wait for.
         if not records and not self._queue and not self._busy:
             follow()
         elif self._log.blocking:
@@ -100,9 +100,9 @@ class Journal(Generic[Record]):
             follow()
 
     async def written(self, step: Step[Record], follow: Callable[[], None] | None = None) -> None:
-        """Submit a step and wait until ``follow`` was called. Raises :class:`StorageError` when that will never be.
+        """Submit a step and wait until it is durable. Raises :class:`StorageError` if the log fails or is closed.
 
-        Cancellation: the records are written all the same.
+        The records are written even if the caller is cancelled.
         """
         done = anyio.Event()
 
@@ -112,7 +112,7 @@ class Journal(Generic[Record]):
             done.set()
 
         self.submit(step, written)
-        # It was durable at once; the caller still has to give the others their turn, as with each of our waits.
+        # Already durable, but every wait must still be a checkpoint.
         if done.is_set():
             await anyio.lowlevel.checkpoint()
             return
@@ -131,22 +131,21 @@ class Journal(Generic[Record]):
             raise StorageError(f"{self._log!r} is closed")
 
     def _written(self, write: Callable[[], None]) -> bool:
-        """Whether a write succeeds; the first failure is the last write."""
+        """Run a write and return whether it succeeded. A failure stops the journal."""
         try:
             write()
-        except BaseException as error:  # noqa: BLE001 - whatever a log raises, nobody knows what it holds
+        except BaseException as error:  # noqa: BLE001 - after any exception, the log's contents are unknown
             self._fail(error)
             return False
         return True
 
     async def run(self) -> None:
-        """Write until cancelled or failed; never raises for the log. What is being written then is finished."""
+        """Write batches until cancelled or the log fails. A write in progress completes despite cancellation."""
         while self.failure is None:
             while not self._queue:
                 await self._work.wait()
             batch, self._queue = self._queue, deque()
-            # Group commit: what came while the disk was busy is one write. A step without records stands in the queue
-            # as well, since what it says may rest on a record that stands before it.
+            # Steps without records are queued too, because their messages may depend on earlier records.
             records = [record for some, _ in batch for record in some]
             self._busy = True
             raised = None
@@ -161,7 +160,7 @@ class Journal(Generic[Record]):
                 follow()
 
     async def shorten(self) -> None:
-        """Have the log make checkpoints when they are due, beside :meth:`run`: no commit waits for a whole one."""
+        """Run checkpoints when they are due, concurrently with :meth:`run`, so that they do not delay commits."""
         while self.failure is None:
             while not getattr(self._log, "checkpoint_due", False):  # a user's log need not have checkpoints
                 await self._grown.wait()
@@ -173,7 +172,7 @@ class Journal(Generic[Record]):
         reraise_fatal(error)
         if self.failure is not None:
             return
-        _log.error("the log of transactions failed", exc_info=error)
+        _log.error("the transaction log failed", exc_info=error)
         self.failure = error if isinstance(error, StorageError) else StorageError(f"{self._log!r}: {shown(error)}")
         self._release()
         self._failed(self.failure)
@@ -183,7 +182,7 @@ class Journal(Generic[Record]):
             event.set()
 
     async def close(self) -> None:
-        """Write what is left, if the log works, and close it."""
+        """Flush the remaining records, unless the log has failed, and close it."""
         self._closed = True
         self._release()
         left = [record for some, _ in self._queue for record in some] + self._lazy
@@ -192,16 +191,16 @@ class Journal(Generic[Record]):
 
         def close() -> None:
             try:
-                # Nobody waits for these any more, and each saves a question at the next start.
+                # No caller waits for these, but writing them saves queries after a restart.
                 if left and self.failure is None:
                     self._log.write(left)
-            except Exception as error:  # noqa: BLE001 - they are lazy: losing them costs a question
-                _log.warning("the last records of a log were not written: %s", error)
+            except Exception as error:  # noqa: BLE001 - losing them is safe
+                _log.warning("failed to flush the transaction log on close: %s", error)
             finally:
                 self._log.close()
 
         if self._log.blocking:
-            # What is left is written also when the program is being cancelled.
+            # Flush even if the caller is being cancelled.
             with anyio.CancelScope(shield=True):
                 await to_thread.run_sync(close)
         else:

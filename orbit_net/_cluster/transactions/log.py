@@ -1,4 +1,4 @@
-"""Where coordinators and participants keep their records: the protocols, and logs in memory for tests."""
+"""The interfaces of decision logs and vote logs, and their in-memory implementations."""
 
 from __future__ import annotations
 
@@ -29,59 +29,59 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class DecisionLog(Protocol):
-    """What a coordinator needs of its log. The methods are called one at a time; all raise :class:`StorageError`.
+    """The interface of a coordinator's log. Methods are called one at a time and raise :class:`StorageError`.
 
-    ``blocking`` says that they wait for a disk, so that they are called in a thread.
+    If ``blocking`` is true, they are called from a worker thread.
     """
 
     blocking: bool
 
     def load(self) -> StoredDecisions:
-        """Open the log, and return the decisions that are not finished, and which log it is."""
+        """Open the log, and return its ID and unfinished decisions."""
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Return when all of these are durable; after a failure none or all of them may be."""
+        """Append the records atomically, and return once they are durable."""
 
     @property
     def checkpoint_due(self) -> bool:
         """Whether :meth:`checkpoint` should be called. Does not block."""
 
     def checkpoint(self) -> None:
-        """Make the log shorter, in a thread of its own, while others are written."""
+        """Compact the log. Called on a separate thread, concurrently with writes."""
 
     def close(self) -> None:
-        """Let go of what was opened."""
+        """Release the log's resources."""
 
 
 @set_module("orbit_net.transactions")
 class VoteLog(Protocol):
-    """What the participants of a node need of their log; as :class:`DecisionLog` otherwise."""
+    """The interface of the log of a node's participants. It has the same contract as :class:`DecisionLog`."""
 
     blocking: bool
 
     def load(self) -> Stored:
-        """Open the log, and return what it holds."""
+        """Open the log and return its contents."""
 
     def write(self, records: Sequence[VoteRecord]) -> None:
-        """Return when all of these are durable; after a failure none or all of them may be."""
+        """Append the records atomically, and return once they are durable."""
 
     @property
     def checkpoint_due(self) -> bool:
         """Whether :meth:`checkpoint` should be called. Does not block."""
 
     def checkpoint(self) -> None:
-        """Make the log shorter, in a thread of its own, while others are written."""
+        """Compact the log. Called on a separate thread, concurrently with writes."""
 
     def close(self) -> None:
-        """Let go of what was opened."""
+        """Release the log's resources."""
 
 
 @set_module("orbit_net.transactions")
 class MemoryLog:
-    """Decisions in memory: they survive the coordinator, not the process. ``writes`` counts the batches.
+    """A decision log in memory, which does not survive the process. ``writes`` counts the batches.
 
-    ``random`` gives the log its id: a participant that has voted for a transaction of a process that is gone is told
-    that nobody knows, and not that it is aborted.
+    ``random`` is the source of the log ID. After a restart the ID differs, so earlier transactions are reported as
+    UNKNOWN and not as aborted.
     """
 
     blocking = False
@@ -94,19 +94,19 @@ class MemoryLog:
         self._decisions: dict[TransactionId, Decided | Failed] = {}
 
     def load(self) -> StoredDecisions:
-        """Return the decisions that are not finished."""
+        """Return the log's ID and unfinished decisions."""
         self._opened += 1
         return StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()))
 
     def records(self) -> Iterable[DecisionRecord]:
-        """Return the fewest records that make this log again; what is written later does not change them."""
+        """Return a snapshot of the minimal records that rebuild this log."""
         return (Opened(self._opened), *self._decisions.values())
 
     def checkpoint(self) -> None:
-        """It is as short as can be."""
+        """Do nothing: the log is always compact."""
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Keep or forget decisions."""
+        """Apply the records to the stored decisions."""
         self.writes += 1
         for record in records:
             if isinstance(record, Finished):
@@ -117,7 +117,7 @@ class MemoryLog:
                 self._decisions[record.transaction_id] = record
 
     def close(self) -> None:
-        """Nothing was opened."""
+        """Do nothing: there are no resources to release."""
 
     def __repr__(self) -> str:
         return f"<MemoryLog, {len(self._decisions)} decisions>"
@@ -125,7 +125,7 @@ class MemoryLog:
 
 @set_module("orbit_net.transactions")
 class MemoryVoteLog:
-    """Votes and states in memory: they survive the participants, not the process. ``writes`` counts the batches."""
+    """A vote log in memory, which does not survive the process. ``writes`` counts the batches."""
 
     blocking = False
     checkpoint_due = False
@@ -138,18 +138,18 @@ class MemoryVoteLog:
         self._horizons: dict[tuple[NodeId, int], int] = {}
 
     def load(self) -> Stored:
-        """Return what is kept."""
+        """Return the log's contents."""
         return Stored(dict(self._states), tuple(self._votes.values()), tuple(self._applied), dict(self._horizons))
 
     def records(self) -> Iterator[KeptRecord]:
-        """Return the fewest records that make this log again; what is written later does not change them."""
+        """Return a snapshot of the minimal records that rebuild this log."""
         return _records(self.load())
 
     def checkpoint(self) -> None:
-        """It is as short as can be."""
+        """Do nothing: the log is always compact."""
 
     def write(self, records: Sequence[KeptRecord]) -> None:
-        """Keep what the records say."""
+        """Apply the records to the stored votes and states."""
         self.writes += 1
         for record in records:
             self._write(record)
@@ -159,7 +159,7 @@ class MemoryVoteLog:
             case Voted(actor, identity):
                 self._votes[actor, identity] = record
             case Applied(actor, identity):
-                # What a file does by one record, no crash can interrupt here.
+                # One record covers all of these changes, so they are atomic on disk too.
                 state = self._votes.pop((actor, identity)).state
                 if state is not None:
                     self._states[actor] = state
@@ -169,7 +169,7 @@ class MemoryVoteLog:
             case Pruned(coordinator, log_id, horizon):
                 log = (coordinator, log_id)
                 self._horizons[log] = horizon
-                # Of what is older than the horizon, its place alone tells that it is past.
+                # Commits up to the horizon need no individual entry.
                 for name in [name for name in self._applied if (name[1].coordinator, name[1].log_id) == log]:
                     if name[1].place <= horizon:
                         del self._applied[name]
@@ -179,7 +179,7 @@ class MemoryVoteLog:
                 self._applied[actor, identity] = None
 
     def close(self) -> None:
-        """Nothing was opened."""
+        """Do nothing: there are no resources to release."""
 
     def __repr__(self) -> str:
         return f"<MemoryVoteLog, {len(self._states)} actors, {len(self._votes)} votes>"

@@ -1,4 +1,4 @@
-"""A node that takes part in transactions and coordinates its own: everything of this package, put together."""
+"""A transaction node, which assembles the sender, participants, coordinator and gRPC service."""
 
 from __future__ import annotations
 
@@ -35,17 +35,27 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class TransactionNode(Openable):
-    """The sender, the participants, the coordinator and the service of one node.
+    """The transaction sender, participants, coordinator and gRPC service of one node.
 
-    What must survive a crash is kept in ``directory``, or in memory without one; ``log`` and ``votes`` replace what is
-    there. ``service`` is for the server of the node, and ``server_settings`` are those that agree with ``transport``,
-    or with that of ``pool``. ``transport``, ``pool``, ``balancing``, ``tls`` and ``interceptors`` are the sender's.
-    Using it needs ``async with``; enter it before the server listens, so that nobody is answered before the logs are
-    read. Logs of format 1 in ``directory`` are migrated then; a folder with unknown files and no logs is refused.
+    Add ``service`` to a server that has ``server_settings``. Enter the node with ``async with`` before the server
+    listens: that recovers the logs and migrates those of format 1. A directory with unknown files and no logs is
+    rejected.
 
-    ``security`` says who may speak for a node, and has the ``tls``; with a secret, ``security.service`` is for the
-    server as well. Beside a ``pool`` it is for the service alone: the pool needs ``security.tls`` and
-    ``security.prover(node_id)``.
+    Args:
+        node_id: This node's ID.
+        resolver: The cluster directory.
+        directory: Where the logs are stored. Without it they are kept in memory.
+        log: A decision log to use instead.
+        votes: A vote log to use instead.
+        config: Timeouts and limits of the coordinator.
+        participant_config: Timeouts and limits of the participants.
+        transport: Connection settings of the sender.
+        pool: An existing connection pool for the sender.
+        balancing: Load balancing policy of the sender.
+        tls: TLS settings of the sender.
+        interceptors: Client interceptors of the sender.
+        security: Node authentication, with its own TLS settings. With a shared secret, also serve ``security.service``.
+            With ``pool``, give that pool ``security.tls`` and ``security.prover(node_id)``.
 
     Example::
 
@@ -103,25 +113,24 @@ class TransactionNode(Openable):
 
     @property
     def server_settings(self) -> ServerSettings:
-        """What the server of a node with this transport is set to: the same message size, and its pings permitted."""
+        """Server settings that match the sender's message size and accept its keepalive pings."""
         return ServerSettings.matching(self.sender.pool.config)
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
-        """Have the actors of a type take part on this node."""
+        """Register the transaction logic of an actor type on this node."""
         self.participants.register(actor_type, behaviour)
 
     def state(self, reference: AddressableReference) -> Any:
-        """Return the state of an actor of this node after what is committed."""
+        """Return the committed state of an actor of this node."""
         return self.participants.state(reference)
 
     async def open(self) -> Self:
-        """Open the sender, the participants and the coordinator. Raises :class:`StorageError`; nothing is open then."""
+        """Open the sender, the participants and the coordinator. On :class:`StorageError` nothing stays open."""
         if self._opened:
             raise entered_twice("a node")
         self._opened = True
         try:
-            # Each needs those before it as soon as it begins: who is in doubt asks by the sender, and decisions of
-            # before the crash are told to participants. So they are left the other way round.
+            # Each part uses the earlier ones during recovery, so they open in this order and close in reverse.
             with opening("a transaction node"):
                 if self._folder is not None:
                     await to_thread.run_sync(check_folder, self._folder, TRANSACTIONS)
@@ -133,7 +142,7 @@ class TransactionNode(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Close the three in reverse order."""
+        """Close the coordinator, the participants and the sender, in this order."""
         await close_in_turn(self.coordinator.aclose, self.participants.aclose, self.sender.aclose)
 
     def __repr__(self) -> str:

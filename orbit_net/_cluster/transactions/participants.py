@@ -1,4 +1,4 @@
-"""Participants whose votes and states are durable: their core, their log, and their questions."""
+"""Transaction participants with durable votes and states: the core, its vote log and its queries to coordinators."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _log = logging.getLogger("orbit_net.transactions")
 
 
 class Reply:
-    """One who waits, and is told once: the answer, or None where there will be none."""
+    """A pending response. Its callback is called once, with the response or with None if there will be none."""
 
     __slots__ = ("_open", "_take")
 
@@ -70,22 +70,22 @@ class Reply:
 
     @property
     def awaited(self) -> bool:
-        """Whether nothing was told, and somebody still wants to know."""
+        """Whether the response is still awaited."""
         return self in self._open
 
     def tell(self, message: TransactionMessage | None) -> None:
-        """Give the answer; no effect once nobody waits for it."""
+        """Deliver the response, unless it is no longer awaited."""
         if self in self._open:
             del self._open[self]
             self._take(message)
 
     def drop(self) -> None:
-        """Wait no more."""
+        """Stop waiting for the response."""
         self._open.pop(self, None)
 
 
 class Replies:
-    """All who wait, and among them those whose actor is locked: its vote comes when it is its turn."""
+    """All pending responses, including the votes of transactions that wait for a lock."""
 
     __slots__ = ("_open", "_turns")
 
@@ -100,22 +100,22 @@ class Replies:
         return iter(self._open)
 
     def add(self, take: Take) -> Reply:
-        """Have ``take`` called once, with the answer to an order, or None."""
+        """Register ``take`` to be called once, with a response or None."""
         return Reply(self._open, take)
 
     def wait_turn(self, transaction_id: TransactionId, actor: AddressableReference, reply: Reply) -> None:
-        """Have a reply be the vote of an actor, whenever that comes; more than one if a Prepare came twice."""
+        """Complete ``reply`` with the actor's vote once it gets the lock. A duplicate Prepare adds another reply."""
         self._turns.setdefault((transaction_id, actor), []).append(reply)
 
     def give_turn(self, vote: Vote) -> bool:
-        """Tell those who have waited for a vote; return whether there was one."""
+        """Deliver a delayed vote to its pending replies, and return whether there were any."""
         replies = [reply for reply in self._turns.pop((vote.transaction_id, vote.participant), ()) if reply.awaited]
         for reply in replies:
             reply.tell(vote)
         return bool(replies)
 
     def end(self) -> None:
-        """Tell all that no answer will come."""
+        """Complete all pending replies with None."""
         self._turns.clear()
         for reply in list(self._open):
             reply.tell(None)
@@ -124,48 +124,52 @@ class Replies:
         return f"<Replies, {len(self._open)} awaited>"
 
 
-def tell_doubts(node: NodeId, votes: Iterable[Voted]) -> None:
-    """Tell observers of each actor of a node that is in doubt after a restart."""
+def _emit_recovered(node: NodeId, votes: Iterable[Voted]) -> None:
+    """Emit an event for each vote that is in doubt after a restart."""
     if observed.transactions is not None:
-        from orbit_net._cluster.transactions.phase_stats import tell_phase  # noqa: PLC0415 - few observe
+        from orbit_net._cluster.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
 
         for vote in votes:
-            tell_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
+            emit_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
 
 
 def observed_answer(
     core: ParticipantCore, actor: AddressableReference, order: Prepare | Commit | Abort, take: Take
 ) -> Callable[[TransactionMessage], None]:
-    """Return what hands the answer to ``take``, and tells observers of it; asked before the order is carried out."""
+    """Wrap ``take`` so that it also emits an event for the response. Call this before executing ``order``."""
     if observed.transactions is None:
         return take
-    from orbit_net._cluster.transactions.phase_stats import telling  # noqa: PLC0415 - few observe
+    from orbit_net._cluster.transactions.phase_stats import with_event  # noqa: PLC0415 - loaded only when observed
 
-    return telling(core, actor, order, take)
+    return with_event(core, actor, order, take)
 
 
-def tell_unasked(core: ParticipantCore, message: TransactionMessage) -> None:
-    """Tell observers of a vote that has had its turn, or of a decision that was learnt by asking, or of an operator."""
+def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> None:
+    """Emit the event for a delayed vote, or for a decision that came from a query or an operator."""
     if observed.transactions is not None:
-        from orbit_net._cluster.transactions.phase_stats import tell_step  # noqa: PLC0415 - few observe
+        from orbit_net._cluster.transactions.phase_stats import emit_step  # noqa: PLC0415 - loaded only when observed
 
-        tell_step(core, message)
+        emit_step(core, message)
 
 
 _TIMEOUT = 5.0
-"""Seconds that one question or one acknowledgement may take; it is said again later."""
-_AT_A_TIME = 1_000
-"""Messages to coordinators that are on their way at a time. Who is not asked or told now is so a little later."""
+"""Timeout of one query or acknowledgement, in seconds. It is repeated later."""
+_MAX_IN_FLIGHT = 1_000
+"""Maximum messages in flight to coordinators. A dropped one is repeated later."""
 
 
 @set_module("orbit_net.transactions")
 class DurableParticipants(Openable):
-    """The actors of one node that take part in transactions, each a :class:`Behaviour` and a state in ``log``.
+    """The transactional actors of one node. Each has a :class:`Behaviour` and a state in the vote log.
 
-    An actor is locked from its yes to the end of the transaction; another transaction that wants it meanwhile waits for
-    its turn, and gets a no where it may be waiting in a circle. Those in doubt ask their coordinators by ``sender``, at
-    the start and whenever they hear nothing; without one they wait to be told. The log is in memory by default. Using
-    it needs ``async with``, whose entering reads the log.
+    An actor is locked from its yes vote until the decision. A conflicting transaction waits, or gets a retryable no if
+    it may be in a deadlock. Use it with ``async with``, which recovers the log.
+
+    Args:
+        node_id: This node's ID.
+        sender: Used to query the coordinators of in-doubt transactions. Without it, they wait for a resend.
+        log: The vote log. The default is in memory; use :class:`DiskVoteLog` to survive a restart.
+        config: Timeouts and limits.
     """
 
     def __init__(
@@ -195,33 +199,33 @@ class DurableParticipants(Openable):
         self._failures = KeyedLogRateLimiter()
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
-        """Have the actors of a type take part. Raises :class:`ConfigurationError` for a type that is registered."""
-        # A second one would read states that the first has written.
+        """Register the logic of an actor type. Raises :class:`ConfigurationError` if it is already registered."""
+        # A second behaviour would read states that the first has written.
         if actor_type in self._behaviours:
-            raise ConfigurationError(f"the type {actor_type!r} is registered already")
+            raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
         self._behaviours[actor_type] = behaviour
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Read the log, and ask about votes in doubt. Raises :class:`StorageError`; nothing is open then."""
+        """Recover the log and query about in-doubt votes. On :class:`StorageError` nothing stays open."""
         stored = await self._driver.open()
-        # Each of them locks its actor until its coordinator has answered.
+        # Each of these locks its actor until the coordinator responds.
         if stored.votes:
-            _log.info("%s is in doubt of %d votes", self.node_id, len(stored.votes))
+            _log.info("%s recovered %d in-doubt votes from its log", self.node_id, len(stored.votes))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
-        tell_doubts(self.node_id, stored.votes)
+        _emit_recovered(self.node_id, stored.votes)
         return self
 
     async def aclose(self) -> None:
-        """Stop: no order is carried out any more, and the log is closed."""
+        """Stop processing requests and close the log."""
         self._driver.stop()
         self._calls.end()
         await self._driver.close()
 
     @property
     def failure(self) -> StorageError | None:
-        """The first error of the log, after which no order is carried out."""
+        """The log error that stopped the participants, or None."""
         return self._driver.failure
 
     def _check(self) -> None:
@@ -234,8 +238,8 @@ class DurableParticipants(Openable):
     # --- actors ----------------------------------------------------------------------------------
 
     def find(self, reference: AddressableReference) -> DurableParticipant | None:
-        """Return the actor with this name, or None where its type is not registered."""
-        # An actor need not be made: until something is committed it has the initial state.
+        """Return the participant for a reference, or None if its type is not registered."""
+        # Actors exist implicitly, with their initial state until a commit changes it.
         return DurableParticipant(self, reference) if reference.addressable_type in self._behaviours else None
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[DurableParticipant]:
@@ -245,20 +249,20 @@ class DurableParticipants(Openable):
 
     @property
     def serving(self) -> bool:
-        """Whether the log is read, and works."""
+        """Whether the log has been recovered and has not failed."""
         return self._driver.serving
 
     def state(self, reference: AddressableReference) -> Any:
-        """Return the state of an actor after what is committed: a value of the caller's own.
+        """Return a copy of an actor's committed state.
 
-        Raises :class:`TransactionRefused` where its type is not registered, and on a node that has lost its log.
+        Raises :class:`TransactionRefused` if its type is not registered, or if the node has lost its log.
         """
         if self._admission is not None:
             self._admission.check_log()
         return self._core.state(reference)
 
     async def read(self, actor: AddressableReference) -> str:
-        """Return the state of an actor as JSON, once that is durable."""
+        """Return an actor's committed state as JSON, once it is durable."""
         if self._admission is not None:
             await self._admission.wait_verified()
             self._admission.check_read(actor)
@@ -269,7 +273,7 @@ class DurableParticipants(Openable):
 
     @property
     def in_doubt(self) -> int:
-        """How many transactions wait for their coordinator."""
+        """The number of transactions that wait for their coordinator's decision."""
         return self._core.in_doubt
 
     def obey(
@@ -279,18 +283,24 @@ class DurableParticipants(Openable):
         take: Callable[[TransactionMessage | None], None],
         now: float | None = None,
     ) -> Reply:
-        """Have an actor carry out an order, and call ``take`` with its answer. Never waits.
+        """Execute a coordinator's request on an actor, and deliver the response by callback. Never waits.
 
-        That is a vote, when it is the actor's turn, or an acknowledgement, and as durable as it has to be; None when
-        the log fails or this is closed before. Raises :class:`StorageError` when the log has failed already.
+        Args:
+            actor: The participant.
+            order: The request.
+            take: Called with the durable vote or acknowledgement, or with None if the log fails or closes first.
+            now: The event loop's time, if the caller already has it.
+
+        Raises:
+            StorageError: The log has already failed.
         """
         self._check()
         reply, identity = self._calls.add(take), order.transaction_id
         answer = observed_answer(self._core, actor, order, reply.tell)
-        now = anyio.current_time() if now is None else now  # which many orders of one frame share
+        now = anyio.current_time() if now is None else now  # shared by the requests of one frame
         if isinstance(order, Prepare):
             step = self._core.prepare(actor, identity, order.operations, now)
-            if not step.after:  # the actor is locked; the core sees to it that there is a vote in time
+            if not step.after:  # the actor is locked; the core votes by the lock timeout at the latest
                 self._calls.wait_turn(identity, as_text(actor), reply)
                 self._driver.do(step)
                 return reply
@@ -304,24 +314,24 @@ class DurableParticipants(Openable):
     async def prepare(
         self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
     ) -> TransactionVote:
-        """Have an actor vote, when it is its turn; a yes is durable when this returns.
+        """Prepare operations on an actor and return its vote, waiting for its lock. A yes vote is durable.
 
-        Cancellation: a vote that comes later is sent to the coordinator as a message of its own.
+        If the caller is cancelled, the vote is sent to the coordinator as a separate message.
         """
         answer = await self._carry_out(actor, Prepare(transaction_id, tuple(operations)))
         assert isinstance(answer, Vote)
         return answer.vote
 
     async def commit(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
-        """Have an actor commit; it is durable when this returns."""
+        """Commit a transaction on an actor, and return once that is durable."""
         _check_done(await self._carry_out(actor, Commit(transaction_id)))
 
     async def abort(self, actor: AddressableReference, transaction_id: TransactionId, reason: str) -> None:
-        """Have an actor abort."""
+        """Abort a transaction on an actor."""
         _check_done(await self._carry_out(actor, Abort(transaction_id, reason)))
 
     async def _carry_out(self, actor: AddressableReference, order: Prepare | Commit | Abort) -> TransactionMessage:
-        """Do the same, and return the answer. Raises :class:`StorageError` when there will be none."""
+        """Execute a request and wait for its response. Raises :class:`StorageError` if the log fails or closes."""
         if self._admission is not None and not self._admission.verified:
             await self._wait_verified(self._admission, actor, order)
         answers: list[TransactionMessage | None] = []
@@ -353,17 +363,20 @@ class DurableParticipants(Openable):
 
     @property
     def doubtful(self) -> list[TransactionId]:
-        """The transactions that wait for their coordinator."""
+        """The IDs of the transactions that wait for their coordinator's decision."""
         return self._core.doubtful
 
-    async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "an operator's word") -> None:
-        """End a transaction that is in doubt here by an operator's word, when its coordinator will not answer.
+    async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
+        """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
 
-        The coordinator is asked once more; what it says is done instead, if it says anything, and
-        :class:`TransactionRefused` is raised, as it is for a transaction that is not in doubt. Otherwise all actors of
-        this node commit or abort; that is durable when this returns, and a WARNING. Nobody knows what the participants
-        of other nodes were told: they have to be asked before, by ``GetTransactionStatus``. Raises
-        :class:`StorageError` when the log has failed. Cancellation: it is ended or not.
+        The coordinator is queried once more first. Otherwise all local actors commit or abort durably, and a warning is
+        logged. Check the other nodes' participants with ``GetTransactionStatus`` beforehand, so that the outcomes
+        agree. If the caller is cancelled, the transaction may or may not be resolved.
+
+        Raises:
+            TransactionRefused: The transaction is not in doubt, or the coordinator responded. Its decision, if it has
+                one, has been applied.
+            StorageError: The log has failed.
         """
         self._check()
         if transaction_id not in self._core.doubtful:
@@ -373,18 +386,18 @@ class DurableParticipants(Openable):
             reply = await self._ask(self._sender, transaction_id.coordinator, QueryStatus(transaction_id))
         if isinstance(reply, StatusResponse) and reply.state.kind is not StateKind.UNKNOWN:
             self._on_status(reply)
-            raise TransactionRefused(f"the coordinator of {transaction_id} answers: {reply.state}")
-        if transaction_id not in self._core.doubtful:  # it was ended meanwhile
+            raise TransactionRefused(f"the coordinator of {transaction_id} reports: {reply.state}")
+        if transaction_id not in self._core.doubtful:  # it finished in the meantime
             raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
         kind = StateKind.COMMITTED if commit else StateKind.ABORTED
         step = self._core.on_status(transaction_id, TransactionState(kind, reason), anyio.current_time())
-        # An abort is remembered as well: after a crash there is no coordinator who would say it again.
+        # Persist an abort too: after a crash, no coordinator would repeat it.
         self._driver.do(replace(step, records=step.records + step.lazy, lazy=()))
         await self._driver.sync()
         _log.warning("%s is %s on %s: %s", transaction_id, kind.name, self.node_id, reason)
 
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
-        """Return how a transaction stands with an actor, once that is durable."""
+        """Return an actor's durable state of a transaction, or None if it does not know it."""
         self._check()
         state = self._core.status(actor, transaction_id)
         await self._driver.sync()
@@ -393,14 +406,14 @@ class DurableParticipants(Openable):
     # --- coordinators ----------------------------------------------------------------------------
 
     def _send(self, outgoing: Outgoing) -> None:
-        """Send to a coordinator, unless the same is on its way; a vote goes to who waits for it, if somebody does."""
+        """Send a message to a coordinator unless a copy is in flight. A vote goes to its pending request, if any."""
         message, node = outgoing.message, outgoing.node
-        tell_unasked(self._core, message)
+        _emit_unrequested(self._core, message)
         if isinstance(message, Vote) and self._calls.give_turn(message):
             return
-        # A question is of a transaction, an acknowledgement of one actor in it: two actors of one transaction have two.
+        # A query is per transaction, an acknowledgement per transaction and actor.
         key = (type(message), message.transaction_id, getattr(message, "participant", None))
-        if self._sender is None or node is None or self._driver.under_way >= _AT_A_TIME:
+        if self._sender is None or node is None or self._driver.under_way >= _MAX_IN_FLIGHT:
             return
         if not self._driver.in_flight(key):
             self._driver.ask((key,), partial(self._ask, self._sender, node, message), partial(self._on_answer, message))
@@ -410,7 +423,7 @@ class DurableParticipants(Openable):
     ) -> TransactionMessage | None:
         try:
             reply = await sender.send_message(coordinator_of(node), message, node=node, timeout=_TIMEOUT)
-        except BaseException as error:  # noqa: BLE001 - whatever a sender raises, it is said again later
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the message is repeated later
             self._not_reached(node, message, error)
             return None
         self._failures.reset(node)
@@ -426,33 +439,33 @@ class DurableParticipants(Openable):
         self._driver.do(self._core.on_status(reply.transaction_id, reply.state, anyio.current_time()))
 
     def _warn_of_doubt(self, identity: TransactionId, reply: TransactionMessage | None) -> None:
-        """Say once what is to be done about a transaction that will not end by itself, or not soon."""
+        """Log a warning with a remedy, once, for a transaction that is unlikely to resolve by itself."""
         state = reply.state if isinstance(reply, StatusResponse) else None
         lost = state is not None and state.kind is StateKind.UNKNOWN
         if identity in self._warned or not (lost or self._core.is_left_alone(identity)):
             return
         self._warned = {identity, *self._warned.intersection(self._core.doubtful)}
         _log.warning(
-            "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the other participants how it "
-            "ended there ('orbit-net tx outcome'), and end it here with 'orbit-net tx resolve'",
+            "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the outcome on the other "
+            "participants with 'orbit-net tx outcome', and finish it here with 'orbit-net tx resolve'",
             identity,
             self.node_id,
-            "does not answer" if state is None else f"answers {state}",
-            "Ask" if lost else "Bring it back with its log; if that cannot be, ask",
+            "does not respond" if state is None else f"reports {state}",
+            "Check" if lost else "Restart it with its log; if that is impossible, check",
         )
 
     def _not_reached(self, node: NodeId, message: TransactionMessage, error: BaseException) -> None:
-        """Note it. One that the directory does not know is not down but missing: somebody has to know."""
+        """Log a failure to reach a coordinator."""
         now = anyio.current_time()
         if not isinstance(error, OrbitError):
             reraise_fatal(error)
             level = self._failures.level(None, now, logging.ERROR)
-            _log.log(level, "%r failed", self._sender, exc_info=error)
+            _log.log(level, "transaction sender %r failed", self._sender, exc_info=error)
             return
-        # A node that is down comes back. One that the directory does not know may never answer, and the actors that it
-        # has locked here stay so until an operator resolves it.
+        # A node that is down will return, but one that the directory does not list may not. Its transactions keep their
+        # locks until an operator resolves them, so that case is a warning.
         level = self._failures.level(node, now) if isinstance(error, ClusterError) else logging.DEBUG
-        _log.log(level, "%s did not reach %s: %r", type(message).__name__, node, error)
+        _log.log(level, "failed to send %s to %s: %r", type(message).__name__, node, error)
 
     def __repr__(self) -> str:
         types = ", ".join(sorted(self._behaviours)) or "no type"
@@ -461,9 +474,9 @@ class DurableParticipants(Openable):
 
 @set_module("orbit_net.transactions")
 class DurableParticipant:
-    """One actor of :class:`DurableParticipants`, as a :class:`TransactionParticipant`.
+    """One actor of :class:`DurableParticipants`, with the :class:`TransactionParticipant` interface.
 
-    All methods raise :class:`StorageError` when the log has failed: the order was not carried out, or may have been.
+    If the log has failed, the methods raise :class:`StorageError`, and the request may or may not have taken effect.
     """
 
     __slots__ = ("_owner", "reference")
@@ -474,29 +487,29 @@ class DurableParticipant:
 
     @property
     def state(self) -> Any:
-        """The state after what is committed."""
+        """A copy of the actor's committed state."""
         return self._owner.state(self.reference)
 
     async def read(self) -> str:
-        """Return the state after what is committed, as JSON."""
+        """Return the actor's committed state as JSON."""
         return await self._owner.read(self.reference)
 
     async def prepare(
         self, transaction_id: TransactionId, operations: Sequence[TransactionOperation], timeout: float
     ) -> TransactionVote:
-        """Vote: yes if the behaviour takes all operations and the actor is not locked."""
+        """Vote yes if the actor's lock is granted and its behaviour accepts all operations."""
         return await self._owner.prepare(self.reference, transaction_id, operations)
 
     async def commit(self, transaction_id: TransactionId) -> None:
-        """Apply what was voted for. Raises :class:`TransactionRefused` for what was never voted for, or is aborted."""
+        """Commit the prepared state. Raises :class:`TransactionRefused` if it is not prepared or was aborted."""
         await self._owner.commit(self.reference, transaction_id)
 
     async def abort(self, transaction_id: TransactionId, reason: str) -> None:
-        """Drop what was voted for. Raises :class:`TransactionRefused` for what is committed."""
+        """Discard the prepared state. Raises :class:`TransactionRefused` if the transaction has committed."""
         await self._owner.abort(self.reference, transaction_id, reason)
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState | None:
-        """Return PREPARED, COMMITTED or ABORTED, or None for a transaction that is not known, or not any more."""
+        """Return PREPARED, COMMITTED or ABORTED, or None if the transaction is unknown or has been pruned."""
         return await self._owner.status(self.reference, transaction_id)
 
     def __repr__(self) -> str:
@@ -511,4 +524,4 @@ def _check_done(message: TransactionMessage) -> None:
 
 def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:
     reraise_fatal(error)
-    _log.error("the behaviour of %s failed", actor, exc_info=error)
+    _log.error("the transaction behaviour of %s raised an exception", actor, exc_info=error)

@@ -1,4 +1,4 @@
-"""What observers are told of transactions. Loaded only where there are some."""
+"""Emits the observer events of transactions. Imported only when there is an observer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, NodeId
 
 
-def tell_phase(
+def emit_phase(
     role: str,
     phase: str,
     identity: TransactionId,
@@ -31,15 +31,15 @@ def tell_phase(
     participants: Iterable[AddressableReference] = (),
     outcome: str = "",
 ) -> None:
-    """Tell that a transaction has come further."""
+    """Emit a ``TransactionPhase`` event."""
     if observed.transactions is not None:
         seconds = max(0.0, time.time() - identity.created_at / 1_000)
         facts = identity, role, phase, str(node), outcome, tuple(participants), seconds, list(identity.context)
         observed.transactions.tell(TransactionPhase(*facts))
 
 
-def tell_begin(transaction: Transaction, node: NodeId) -> TransactionId:
-    """Tell that a transaction begins; return its id, which has what observers add to it."""
+def emit_begin(transaction: Transaction, node: NodeId) -> TransactionId:
+    """Emit the "begin" phase, and return the transaction's ID with the trace context that observers added."""
     fields: list[tuple[str, str]] = []
     if observed.transactions is not None:
         facts = transaction.id, "coordinator", "begin", str(node), "", (), 0.0, fields
@@ -49,37 +49,36 @@ def tell_begin(transaction: Transaction, node: NodeId) -> TransactionId:
     return transaction.id
 
 
-def tell_step(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
-    """Tell of the step that a participant's vote or acknowledgement stands for; ``phase`` is what was ordered."""
+def emit_step(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:
+    """Emit the phase of a participant's vote or acknowledgement. ``phase`` is the requested one, if known."""
     if not isinstance(message, Vote | Acknowledge):
         return
     standing = core.standing(message.participant, message.transaction_id)
     if isinstance(message, Vote):
-        # A yes waits for the disk, and an abort does not: it may have been told already.
+        # A yes vote waits for the disk and an abort does not, so the abort may have been emitted already.
         if message.vote.kind is VoteKind.YES and standing is Standing.ABORTED:
             return
         phase, outcome = "vote", message.vote.kind.name.lower()
     else:
         phase = phase or ("commit" if standing is Standing.COMMITTED else "abort")
         outcome = "done" if message.success else "refused"
-    tell_phase("participant", phase, message.transaction_id, core.node, (message.participant,), outcome)
+    emit_phase("participant", phase, message.transaction_id, core.node, (message.participant,), outcome)
 
 
-def telling(
+def with_event(
     core: ParticipantCore,
     actor: AddressableReference,
     order: Prepare | Commit | Abort,
     take: Callable[[TransactionMessage | None], None],
 ) -> Callable[[TransactionMessage], None]:
-    """Return what takes the answer of an actor to ``order``, tells of it unless it is a repetition, and hands it on."""
-    # A coordinator repeats what is not answered soon, and a copy may be late: a yes that was told anew after the commit
-    # would leave the actor in doubt for good, to those who count.
+    """Wrap ``take`` so that it emits the event for the actor's response, unless ``order`` is a duplicate."""
+    # A repeated yes vote emitted after the commit would leave the in-doubt gauge too high for ever.
     standing = core.standing(as_text(actor), order.transaction_id)
     new = standing is Standing.UNKNOWN or (standing is Standing.PREPARED and not isinstance(order, Prepare))
 
-    def told(answer: TransactionMessage) -> None:
+    def on_response(answer: TransactionMessage) -> None:
         if new or (isinstance(answer, Acknowledge) and not answer.success):
-            tell_step(core, answer, "commit" if isinstance(order, Commit) else "abort")
+            emit_step(core, answer, "commit" if isinstance(order, Commit) else "abort")
         take(answer)
 
-    return told
+    return on_response

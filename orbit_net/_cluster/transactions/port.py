@@ -1,4 +1,4 @@
-"""What the service of a node asks of the node's coordinator."""
+"""The interface of a coordinator, as the transaction service uses it."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ if TYPE_CHECKING:
 
 
 class CoordinatorPort(Protocol):
-    """What the service asks of the coordinator of its node."""
+    """The coordinator methods that the transaction service calls."""
 
     @property
     def serving(self) -> bool:
-        """Whether it has read its log, and the log works."""
+        """Whether the log has been recovered and has not failed."""
 
     async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
-        """Take what a participant on the node ``sender`` says. Raises :class:`OrbitError`."""
+        """Process a vote or acknowledgement from the node ``sender``. Raises :class:`OrbitError`."""
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
-        """Return how a transaction stands, once that is durable. Raises :class:`OrbitError`."""
+        """Return the durable state of a transaction. Raises :class:`OrbitError`."""
 
     def report(self, transaction_id: TransactionId) -> Report | None:
-        """Return what is known of a transaction."""
+        """Return the state and participants of a transaction, or None."""

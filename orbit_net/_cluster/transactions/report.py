@@ -1,4 +1,4 @@
-"""What a coordinator tells of one transaction."""
+"""A coordinator's status report of one transaction."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """How a transaction stands, and who takes part; ``updated_at`` in milliseconds since 1970.
+    """The state and participants of a transaction. ``updated_at`` is in Unix milliseconds.
 
-    ``participants`` are as their owner names them, by their names in text form; ``homes`` are the nodes from which some
-    of them have voted.
+    ``participants`` maps each reference in text form to the original one. ``homes`` has the nodes from which some of
+    them voted.
     """
 
     state: TransactionState

@@ -1,4 +1,4 @@
-"""What the responses of a node say of each target."""
+"""Decoding of the per-target results in transaction service responses."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 def delivery_of(response: TransactionMessageResponse, target: Target, message: TransactionMessage) -> Delivery:
-    """Return what came of a message to one target. Raises :class:`DecodeError`."""
+    """Return the outcome of a message for one target. Raises :class:`DecodeError`."""
     reply = None if response.reply is None else _reply(response.reply, target, message)
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
     return Delivery(error, reply, response.processing_time_ms / 1_000)
 
 
 def _reply(part: TransactionMessageProto, target: Target, message: TransactionMessage) -> TransactionMessage:
-    """Return what the target says. Raises :class:`DecodeError` for what is said for others: no node may do that."""
+    """Decode a target's reply. Raises :class:`DecodeError` if it is from another actor or transaction."""
     reply = TransactionMessageConverter.from_proto(part)
     spoken = part.vote if part.vote is not None else part.acknowledge
     if spoken is not None and (spoken.participant_type, spoken.participant_key) != (
@@ -36,16 +36,16 @@ def _reply(part: TransactionMessageProto, target: Target, message: TransactionMe
         target.actor_key,
     ):
         named = f"{spoken.participant_type}/{spoken.participant_key}"
-        raise DecodeError(f"{target.actor_type}/{target.actor_key} was told, and {named} answers")
+        raise DecodeError(f"expected a reply from {target.actor_type}/{target.actor_key}, got one from {named}")
     if reply.transaction_id != message.transaction_id:
-        raise DecodeError(f"the answer is of {reply.transaction_id}, and not of {message.transaction_id}")
+        raise DecodeError(f"expected a reply for {message.transaction_id}, got one for {reply.transaction_id}")
     return reply
 
 
 def deliveries_of(
     response: BroadcastMessageResponse, targets: Sequence[Target], message: TransactionMessage
 ) -> list[Delivery] | None:
-    """Return how it went for each target, or None where the response does not say it."""
+    """Return the outcome for each target, or None if the response does not identify the failed ones."""
     number = len(targets)
     if response.results:
         if len(response.results) != number:
@@ -53,7 +53,7 @@ def deliveries_of(
         return [delivery_of(result, target, message) for result, target in zip(response.results, targets, strict=True)]
     if not response.failed_sends:
         return [Delivery()] * number
-    # Orbit-RS counts how many failed, and does not say which. Of one there is no doubt.
+    # Orbit-RS reports only the number of failures, which is unambiguous for a single target.
     if number == 1:
         return [Delivery(TransactionRefused("; ".join(response.errors) or "no reason given"))]
     return None

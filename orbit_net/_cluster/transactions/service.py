@@ -1,4 +1,4 @@
-"""``orbit.transactions.TransactionService``: what other nodes call."""
+"""The gRPC service ``orbit.transactions.TransactionService``, which receives other nodes' transaction messages."""
 
 from __future__ import annotations
 
@@ -81,26 +81,32 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _TIMEOUT: Final = 5.0
-"""Seconds that an answer may take that goes to the coordinator as a message of its own."""
-_AT_A_TIME: Final = 64
-"""Targets of one broadcast that are served at the same time: their number is the peer's choice."""
+"""Timeout, in seconds, for a reply that is sent to the coordinator as a separate message."""
+_CONCURRENT_TARGETS: Final = 64
+"""Maximum targets of one broadcast that are served concurrently. The peer controls their total number."""
 
 _EXPOSED: Final = "they may read the states of actors, and change them in transactions"
-"""What is open to those who name a node that nobody can ask."""
+"""The warning that a server logs if unauthenticated peers can reach this service."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
 
 @set_module("orbit_net.transactions")
 class TransactionService(TransactionServiceBase):
-    """Gives each message to the participant or the coordinator that it names, and the answer back.
+    """The gRPC service that delivers transaction messages to this node's participants and coordinator.
 
-    Participants are found by the text form of their names. The answer goes into the response where the sender takes it
-    there, and else as a message of its own by ``sender``, as nodes of Orbit-RS expect it. A duplicate is answered as
-    the original was; an order that cannot be is refused with the reason. ``clock`` gives seconds.
+    A reply is returned inline if the sender accepts that, and otherwise as a separate message, as Orbit-RS expects. A
+    duplicate gets the same reply as the original. A request that contradicts the transaction's state is rejected.
 
-    Who may say what is decided by its ``gate``, which knows the nodes of the cluster by ``resolver``, and who they are
-    by ``security``: see :class:`TransactionGate`. Without ``resolver`` everybody is one.
+    Args:
+        node_id: This node's ID.
+        participants: The local participants. The default is an empty :class:`ParticipantRegistry`.
+        coordinator: The local coordinator, if there is one.
+        sender: Sends separate replies, and verifies transactions with their coordinators.
+        resolver: Determines which nodes are cluster members. Without it, all are.
+        security: Authenticates the calling nodes.
+        version: The version that health checks report.
+        clock: Returns monotonic seconds.
     """
 
     def __init__(
@@ -129,13 +135,13 @@ class TransactionService(TransactionServiceBase):
         self._unreached = KeyedLogRateLimiter()
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handler of each route, and that of the stream by which nodes of this kind say the same."""
+        """Return the handlers of this service and of the batching exchange stream."""
         return super().__mapping__() | self._exchange.__mapping__()
 
     # --- rpcs ------------------------------------------------------------------------------------
 
     async def send_transaction_message(self, request: TransactionMessageRequest) -> TransactionMessageResponse:
-        """Deliver one message. INVALID_ARGUMENT for one that says nothing, NOT_FOUND where the target is not here."""
+        """Deliver one message. Fails with INVALID_ARGUMENT if it is malformed, or NOT_FOUND for an unknown target."""
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
         reference = target_of(Target(actor_type=request.target_actor_type, actor_key=request.target_actor_key))
         if self._elsewhere(reference, message):
@@ -144,25 +150,25 @@ class TransactionService(TransactionServiceBase):
         return await self._deliver(reference, own, sender, inline=request.inline_reply)
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
-        """Deliver one message to several targets at once, and say how it went for each.
+        """Deliver one message to several targets concurrently, and return each one's result.
 
-        INVALID_ARGUMENT for one that says nothing, and for more than a thousand targets.
+        Fails with INVALID_ARGUMENT if it is malformed or has more than 1,000 targets.
         """
         if len(request.targets) > MOST_TARGETS:
-            text = f"there are {len(request.targets)}; one request may have {MOST_TARGETS}"
+            text = f"{len(request.targets)} exceed the limit of {MOST_TARGETS} per request"
             raise GRPCError(Status.INVALID_ARGUMENT, f"BroadcastMessageRequest.targets: {text}")
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
-        # One that is named again is not told again: it would only say the same.
+        # Deliver once to a target that is listed twice.
         named = {(each.actor_type, each.actor_key): each for each in request.targets}
         targets = list(map(target_of, named.values()))
         answers: dict[tuple[str, str], TransactionMessageResponse] = {}
         left = iter(zip(named, targets, for_each(message, targets), strict=True))
 
         async def deliver() -> None:
-            for name, target, own in left:  # whichever is next, for whoever is free
+            for name, target, own in left:  # the workers share this iterator
                 answers[name] = await self._deliver(target, own, sender, inline=request.inline_reply)
 
-        await gather(deliver, [()] * max(1, min(len(targets), _AT_A_TIME)))
+        await gather(deliver, [()] * max(1, min(len(targets), _CONCURRENT_TARGETS)))
         results = [answers[each.actor_type, each.actor_key] for each in request.targets]
         failed = [
             f"{each.actor_type}/{each.actor_key}: {result.error_message}"
@@ -174,7 +180,7 @@ class TransactionService(TransactionServiceBase):
         )
 
     async def transaction_health_check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Tell whether this node takes messages, with its version and how long it has been up."""
+        """Report whether this node accepts transaction messages, with its version and uptime."""
         self.gate.authorize()
         return HealthCheckResponse(
             status=HealthCheckResponseStatus.SERVING if self._serving else HealthCheckResponseStatus.NOT_SERVING,
@@ -187,11 +193,11 @@ class TransactionService(TransactionServiceBase):
         return self.participants.serving and (self.coordinator is None or self.coordinator.serving)
 
     async def get_transaction_status(self, request: TransactionStatusRequest) -> TransactionStatusResponse:
-        """Tell what is known of a transaction: by its coordinator here, or else by one of its participants here."""
+        """Report the state of a transaction, from the local coordinator or else from a local participant."""
         self.gate.authorize()
         field = "TransactionStatusRequest.transaction_id"
         identity = checked(lambda: required(field, TransactionIdConverter.from_proto, request.transaction_id))
-        # The coordinator knows how it ends; a participant only what it was told so far.
+        # The coordinator is authoritative; a participant knows only what has reached it.
         if identity.coordinator == self.node_id and self.coordinator is not None:
             return await self._coordinated(self.coordinator, identity)
         for participant in self.participants.knowing(identity):
@@ -207,7 +213,7 @@ class TransactionService(TransactionServiceBase):
         try:
             state = await coordinator.get_transaction_state(identity)
         except OrbitError as error:
-            raise GRPCError(Status.UNAVAILABLE, "the coordinator cannot tell now") from error
+            raise GRPCError(Status.UNAVAILABLE, "the coordinator is unavailable") from error
         report = coordinator.report(identity)
         if report is None:
             return TransactionStatusResponse()
@@ -227,7 +233,9 @@ class TransactionService(TransactionServiceBase):
         return self.participants.find(target) is None
 
     def _is_for_coordinator(self, target: AddressableReference, message: TransactionMessage) -> bool:
-        """A question of a transaction of this node, for whatever actor, unless that one is here."""
+        """Return whether a message is for the local coordinator: addressed to it, or a query that no local
+        actor takes.
+        """
         if target.addressable_type == COORDINATOR_TYPE:
             return True
         ours = isinstance(message, QueryStatus) and message.transaction_id.coordinator == self.node_id
@@ -236,21 +244,21 @@ class TransactionService(TransactionServiceBase):
     async def _deliver(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId, *, inline: bool
     ) -> TransactionMessageResponse:
-        """Deliver and answer; never raises for what the target does."""
+        """Deliver a message to one target and return the result. The target's errors are reported, not raised."""
         began = self._clock()
         reply: TransactionMessage | None = None
         try:
             reply = await self._dispatch(target, message, sender)
             if not inline and reply is not None:
                 await self._answer(reply, coordinated=self._is_for_coordinator(target, message))
-            # Nodes of Orbit-RS read whether it went well, and not the reply beside it.
+            # Orbit-RS reads only the success flag, not the reply.
             error = reply.error or "" if isinstance(reply, Acknowledge) and not reply.success else ""
-        except (TransactionRefused, InvocationFailed) as refusal:  # which alone are meant for others
+        except (TransactionRefused, InvocationFailed) as refusal:  # only these messages are safe to send to the peer
             error = str(refusal) or "refused"
-        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the peer is not told how
+        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the details stay in the log
             reraise_fatal(raised)
-            if self._serving:  # else the log has the reason once, and not for each message
-                _log.error("%s failed on %s", target, type(message).__name__, exc_info=True)
+            if self._serving:  # otherwise the cause was already logged once
+                _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=True)
             error = f"{target} failed"
         return TransactionMessageResponse(
             success=not error,
@@ -262,7 +270,7 @@ class TransactionService(TransactionServiceBase):
     async def _dispatch(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId
     ) -> TransactionMessage | None:
-        """Give the message to whom it is for, and return what that says to it."""
+        """Pass a message to its participant or the coordinator, and return the reply."""
         identity = message.transaction_id
         match message:
             case Vote() | Acknowledge():
@@ -275,7 +283,7 @@ class TransactionService(TransactionServiceBase):
             case QueryStatus():
                 state = await self._participant(target).get_transaction_state(identity)
                 if state is None:
-                    raise TransactionRefused(f"{target} knows nothing of {identity}")
+                    raise TransactionRefused(f"{target} does not know the transaction {identity}")
                 return StatusResponse(identity, _checked_type(state, TransactionState))
             case Prepare():
                 participant = self._participant(target)
@@ -291,14 +299,14 @@ class TransactionService(TransactionServiceBase):
                     raise TransactionRefused(f"{target} cannot be read")
                 return ActorState(identity, _checked_type(await participant.read(), str))
             case ActorState():
-                raise TransactionRefused(f"{target} has not asked for a state")
+                raise TransactionRefused(f"{target} received an unrequested ActorState")
             case StatusResponse(state=state):
                 return await self._on_status(target, identity, state)
 
     async def _on_status(
         self, target: AddressableReference, identity: TransactionId, state: TransactionState
     ) -> TransactionMessage | None:
-        """Take a coordinator's answer to a participant's question; one that decides nothing changes nothing."""
+        """Process a coordinator's response to a participant's query. An undecided state changes nothing."""
         participant = self._participant(target)
         if state.kind.commits:
             return await _acknowledged(identity, target, participant.commit(identity))
@@ -307,32 +315,34 @@ class TransactionService(TransactionServiceBase):
         return None
 
     async def _answer(self, reply: TransactionMessage, *, coordinated: bool) -> None:
-        """Send what the peer does not take in the response; ``coordinated`` says that it comes of our coordinator."""
+        """Send a reply as a separate message. ``coordinated`` is whether it comes from the local coordinator."""
         if self._sender is None:
-            raise TransactionRefused(f"{self.node_id} has no sender to answer with")
+            raise TransactionRefused(f"{self.node_id} cannot send a separate reply: it has no sender")
         node = reply.transaction_id.coordinator
         if not isinstance(reply, StatusResponse) or not coordinated:
-            # Votes and acknowledgements are the coordinator's, and so are answers to its own questions.
-            await self._tell(self._sender, node, reply)
+            # Votes, acknowledgements and participants' status responses go to the coordinator.
+            await self._send_to_coordinator(self._sender, node, reply)
             return
-        # Who asked is not said; those who take part are known, and to tell them all is harmless.
+        # A query does not identify its actor, so respond to all participants, which is harmless.
         report = None if self.coordinator is None else self.coordinator.report(reply.transaction_id)
         if report is None:
-            raise TransactionRefused(f"{reply.transaction_id} is {reply.state}, and nobody here knows whom to tell")
+            raise TransactionRefused(f"{reply.transaction_id} is {reply.state}, and its participants are unknown")
         await self._sender.broadcast_message(report.participants.values(), reply)
 
-    async def _tell(self, sender: TransactionMessageSender, node: NodeId, reply: TransactionMessage) -> None:
-        """Send to the coordinator. What was asked is done, so whether that arrives is not part of the response."""
+    async def _send_to_coordinator(
+        self, sender: TransactionMessageSender, node: NodeId, reply: TransactionMessage
+    ) -> None:
+        """Send a reply to the coordinator. The request has been executed, so a failure here is only logged."""
         try:
             with anyio.fail_after(_TIMEOUT):
                 await sender.send_message(coordinator_of(node), reply, node=node)
         except (OrbitError, TimeoutError) as error:
-            # Who is not answered asks again, or is asked again.
+            # The coordinator resends, or the participant queries.
             level = self._unreached.level(node, anyio.current_time())
-            _log.log(level, "%s did not reach %s: %r", type(reply).__name__, node, error)
-        except BaseException as error:  # noqa: BLE001 - a sender may be a user's
+            _log.log(level, "failed to send %s to %s: %r", type(reply).__name__, node, error)
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
             reraise_fatal(error)
-            _log.error("%r failed", sender, exc_info=True)
+            _log.error("transaction sender %r failed", sender, exc_info=True)
 
     def _participant(self, target: AddressableReference) -> TransactionParticipant:
         participant = self.participants.find(target)
@@ -342,7 +352,7 @@ class TransactionService(TransactionServiceBase):
 
     def _coordinator(self) -> CoordinatorPort:
         if self.coordinator is None:
-            raise TransactionRefused(f"{self.node_id} coordinates no transactions")
+            raise TransactionRefused(f"{self.node_id} has no transaction coordinator")
         return self.coordinator
 
     def __repr__(self) -> str:
@@ -350,18 +360,17 @@ class TransactionService(TransactionServiceBase):
 
 
 async def _acknowledged(identity: TransactionId, target: AddressableReference, order: Awaitable[None]) -> Acknowledge:
-    """Carry out a decision; only a refusal for good is an acknowledgement that says so."""
+    """Execute a decision. Only a permanent rejection becomes a negative acknowledgement."""
     try:
         await order
-    # Anything else goes on, and is no acknowledgement: whether the order was carried out is not known, so the
-    # coordinator says it again.
+    # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
     except TransactionRefused as error:
         return Acknowledge(identity, as_text(target), success=False, error=str(error))
     return Acknowledge(identity, as_text(target))
 
 
 def _checked_type(given: Any, kind: type[T]) -> T:
-    """Return what a participant has returned. Raises :class:`TypeError`."""
+    """Return a participant's result. Raises :class:`TypeError` if it has the wrong type."""
     if not isinstance(given, kind):
-        raise TypeError(f"a participant returns {kind.__name__} here, not {type(given).__name__}")
+        raise TypeError(f"the participant must return {kind.__name__}, not {type(given).__name__}")
     return given

@@ -1,4 +1,4 @@
-"""The identity of a transaction, and the form of an actor's name that a transaction carries."""
+"""Transaction IDs, and the text form of actor references that transactions use."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ _UINT64: Final = 1 << 64
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionId(Hashed):
-    """One transaction: a UUID, the node that coordinates it, and when that node began it, in ms since 1970, for people.
+    """The identity of a transaction. The last three numbers are 0 in messages from Orbit-RS.
 
-    The coordinator is the one whom a participant in doubt asks. ``log_id`` says in which log it keeps its decisions:
-    another one does not know this transaction, and that says nothing of its end. ``number`` rises from each transaction
-    of one log to the next, and ``previous_attempts`` is how often its owner has tried the same before. All are 0 for
-    coordinators of Orbit-RS, and in what their participants send back.
+    Args:
+        id: A UUID in text form.
+        coordinator: The node that in-doubt participants query.
+        created_at: The start time in Unix milliseconds.
+        log_id: The ID of the coordinator's decision log. A different log cannot determine the outcome.
+        number: A sequence number within that log.
+        previous_attempts: The count of earlier attempts, which gives lock priority.
     """
 
     id: str
@@ -40,7 +43,7 @@ class TransactionId(Hashed):
     number: int = field(default=0, compare=False)
     previous_attempts: int = field(default=0, compare=False)
     context: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
-    """What observers of its owner say to those of its participants, and to their own after a restart."""
+    """The trace context, which is passed to participants and survives a restart."""
 
     def __post_init__(self) -> None:
         given: Any = self.id
@@ -68,43 +71,52 @@ class TransactionId(Hashed):
         now_ms: int | None = None,
         random: Random | None = None,
     ) -> Self:
-        """Return a new id of ``coordinator``; by the given clock and chance where a test wants to know it."""
+        """Return a new ID for a transaction of ``coordinator``.
+
+        Args:
+            coordinator: The coordinating node.
+            log_id: The ID of its decision log.
+            number: The sequence number within that log.
+            previous_attempts: The count of earlier attempts.
+            now_ms: The creation time; by default the system clock.
+            random: Source of the UUID, for reproducible tests.
+        """
         uuid = uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)
         created_at = int(time.time() * 1_000) if now_ms is None else now_ms
         return cls(str(uuid), coordinator, created_at, log_id, number, previous_attempts)
 
     @classmethod
     def new(cls, coordinator: NodeId) -> Self:
-        """Return :meth:`generate` of ``coordinator``, by the name that it has in Orbit-RS."""
+        """Return a new ID for ``coordinator``. This is :meth:`generate` under its Orbit-RS name."""
         return cls.generate(coordinator)
 
     @property
     def place(self) -> int:
-        """What is larger for each later transaction of one log; by the clock of coordinators that give no number."""
+        """The position in the coordinator's order: the sequence number, or without a log ID the creation time."""
         return self.number if self.log_id else self.created_at
 
     @property
     def rank(self) -> tuple[int, str]:
-        """What is smaller for an older transaction, of whatever coordinator: for one that was tried more often."""
+        """The sort key for lock priority. A transaction with more previous attempts sorts first."""
         return -self.previous_attempts, self.id
 
     def __hash__(self) -> int:
         try:
             return self._hash
         except AttributeError:
-            return self._hash_of(self.id)  # unique by itself
+            return self._hash_of(self.id)  # the UUID alone is unique
 
     def __str__(self) -> str:
         return f"{self.id}@{self.coordinator}"
 
 
 def as_text(reference: AddressableReference) -> AddressableReference:
-    """Return an actor's name as a transaction carries it: the kind of its key is lost, ``no-key`` aside.
+    """Return an actor reference with its key in text form, as transaction messages carry it.
 
-    A number 42 and the text ``42`` are the same there, so participants are told apart in this form only.
+    The integer key 42 and the string key ``"42"`` have the same text form, and so denote the same participant.
     """
     key = reference.key
-    # The wire writes "no-key" for an actor without one, so a key of that text comes back as none.
+    # The wire format writes "no-key" for an actor without a key, so that string decodes as NoKey.
     if isinstance(key, NoKey) or (isinstance(key, StringKey) and key.key != "no-key"):
         return reference
     return AddressableReference(reference.addressable_type, key_from_text(str(key)))

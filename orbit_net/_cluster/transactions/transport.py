@@ -1,4 +1,4 @@
-"""How messages of transactions reach their targets: what is promised, how it went, and which kinds are tried again."""
+"""The sender interface for transaction messages, its result types, and the retry policy of each message type."""
 
 from __future__ import annotations
 
@@ -30,56 +30,55 @@ if TYPE_CHECKING:
 
 
 COORDINATOR_TYPE: Final = "TransactionCoordinator"
-"""The type of actor that stands for the coordinator of a node; its key is the node."""
+"""The actor type that addresses a node's coordinator. Its key is the node ID."""
 
 MOST_TARGETS: Final = 1_000
-"""Targets of one broadcast request: as many as a transaction has operations by default. Senders split what has more."""
+"""Maximum targets per broadcast request, equal to the default ``max_operations``. Senders split larger broadcasts."""
 
-_TRIED_AGAIN: Final[Mapping[type[TransactionMessage], bool]] = {
+_RETRIED: Final[Mapping[type[TransactionMessage], bool]] = {
     Prepare: True,
     Vote: True,
-    Commit: True,  # and beyond that by the coordinator, until it is acknowledged
-    Abort: True,  # as well
+    Commit: True,  # the coordinator also resends it until it is acknowledged
+    Abort: True,  # likewise
     Acknowledge: True,
-    QueryStatus: False,  # who is in doubt asks again by itself
-    StatusResponse: False,  # and gets another answer
+    QueryStatus: False,  # an in-doubt participant repeats it anyway
+    StatusResponse: False,  # the next query gets a new one
     Read: True,
     ActorState: False,
 }
 
 
 def retry_table(config: TransportConfig) -> Mapping[type[TransactionMessage], RetryPolicy | None]:
-    """Return the retry policy of each kind of message, None for once only.
+    """Return the retry policy of each message type, or None for a type that is sent only once.
 
-    The delays and the number of retries are those of ``config``: 100 ms, 200 ms, 400 ms by default. Tried again are
-    UNAVAILABLE, DEADLINE_EXCEEDED and RESOURCE_EXHAUSTED; never INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED.
+    The delays and attempts come from ``config``: by default 100, 200 and 400 ms. UNAVAILABLE, DEADLINE_EXCEEDED and
+    RESOURCE_EXHAUSTED are retried.
     """
     [method] = config.service_config().methods
-    return MappingProxyType({kind: method.retry if again else None for kind, again in _TRIED_AGAIN.items()})
+    return MappingProxyType({kind: method.retry if again else None for kind, again in _RETRIED.items()})
 
 
 def coordinator_of(node_id: NodeId) -> AddressableReference:
-    """Return the target that stands for the coordinator of a node."""
+    """Return the actor reference that addresses a node's coordinator."""
     return AddressableReference(COORDINATOR_TYPE, StringKey(str(node_id)))
 
 
 def for_each(message: TransactionMessage, targets: Sequence[AddressableReference]) -> Sequence[TransactionMessage]:
-    """Return what each target gets by itself: of a Prepare, which may have those of all, its own operations."""
+    """Return each target's own message: the same one, except that a Prepare is split by actor."""
     return message.for_each(targets) if isinstance(message, Prepare) else [message] * len(targets)
 
 
 def is_by_hand(sender: TransactionMessageSender | None, transaction_id: TransactionId) -> bool:
-    """Whether a message of a transaction without a log is on its way: somebody coordinates it by this sender alone."""
+    """Return whether ``sender`` has a message in flight for this manually coordinated transaction."""
     return transaction_id in getattr(sender, "by_hand", ())
 
 
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What came of a message to one target: why it failed, or None and what the target says to it.
+    """The outcome of a transaction message for one target: an ``error``, a ``reply``, or both for a rejection.
 
-    A target that refuses has both: an error, and the reply that says why. ``processing_time`` is what the other side
-    took, in seconds.
+    ``processing_time`` is the receiver's processing time in seconds.
     """
 
     error: OrbitError | None = None
@@ -90,23 +89,23 @@ class Delivery:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class BroadcastResult:
-    """What came of a broadcast, target by target."""
+    """The outcome of a broadcast, for each target."""
 
     deliveries: Mapping[AddressableReference, Delivery]
 
     @property
     def succeeded(self) -> tuple[AddressableReference, ...]:
-        """The targets that took the message."""
+        """The targets that accepted the message."""
         return tuple(target for target, delivery in self.deliveries.items() if delivery.error is None)
 
     @property
     def failed(self) -> Mapping[AddressableReference, OrbitError]:
-        """The targets that did not, and why."""
+        """The error of each target that failed."""
         return {target: each.error for target, each in self.deliveries.items() if each.error is not None}
 
     @property
     def reached_nobody(self) -> bool:
-        """Whether there were targets, and not one of them took the message."""
+        """Whether there were targets and all of them failed."""
         return bool(self.deliveries) and len(self.failed) == len(self.deliveries)
 
     def counts(self) -> dict[str, int]:
@@ -115,9 +114,9 @@ class BroadcastResult:
         return {"delivered": len(self.deliveries) - failed, "failed": failed}
 
     def raise_for_failures(self) -> None:
-        """Raise the error of the first target that failed; a note of it names every one. Nothing where none did."""
+        """Raise the first target's error, with a note that lists all failures. Does nothing if there were none."""
         for error in self.failed.values():
-            # It may be asked several times, and the error is the same object.
+            # This method may be called repeatedly, and raises the same object.
             if str(self) not in getattr(error, "__notes__", ()):
                 error.add_note(str(self))
             raise error
@@ -128,23 +127,23 @@ class BroadcastResult:
 
 
 def check_result(result: object) -> None:
-    """Raise :class:`TypeError` for what the ``broadcast_message`` of a sender must not return."""
+    """Raise :class:`TypeError` unless ``result`` is a valid return value of ``broadcast_message``."""
     if not isinstance(result, BroadcastResult):
-        raise TypeError(f"a sender returns a BroadcastResult, not {type(result).__name__}")
+        raise TypeError(f"broadcast_message must return a BroadcastResult, not {type(result).__name__}")
     for delivery in result.deliveries.values():
         if not isinstance(delivery, Delivery):
-            raise TypeError(f"a BroadcastResult holds a Delivery for each target, not {type(delivery).__name__}")
+            raise TypeError(f"a BroadcastResult must hold a Delivery for each target, not {type(delivery).__name__}")
 
 
 class Cancellable(Protocol):
-    """What can be given up; a cancel scope can."""
+    """An operation that can be cancelled, such as a cancel scope."""
 
     def cancel(self) -> None:
-        """Give it up. Does not block."""
+        """Cancel the operation. Does not block."""
 
 
 class BeginBroadcast(Protocol):
-    """A ``begin_broadcast``, which a sender may have: see :class:`GrpcTransactionMessageSender`."""
+    """The optional ``begin_broadcast`` method of a sender; see :class:`GrpcTransactionMessageSender`."""
 
     def __call__(
         self,
@@ -155,12 +154,12 @@ class BeginBroadcast(Protocol):
         node: NodeId | None,
         timeout: float,
     ) -> Cancellable | None:
-        """Begin a broadcast and return what ends it, or None where that is not possible so."""
+        """Start a broadcast and return a handle that cancels it, or return None to decline."""
 
 
 @set_module("orbit_net.transactions")
 class TransactionMessageSender(Protocol):
-    """What coordinators and participants need of a transport."""
+    """The interface through which coordinators and participants send transaction messages."""
 
     async def send_message(
         self,
@@ -170,7 +169,7 @@ class TransactionMessageSender(Protocol):
         node: NodeId | None = None,
         timeout: float | None = None,
     ) -> TransactionMessage | None:
-        """Send to one target, on ``node`` if that is known, and return what it says. Raises :class:`OrbitError`."""
+        """Send a message to one target, on ``node`` if known, and return its reply. Raises :class:`OrbitError`."""
 
     async def broadcast_message(
         self,
@@ -180,4 +179,4 @@ class TransactionMessageSender(Protocol):
         node: NodeId | None = None,
         timeout: float | None = None,
     ) -> BroadcastResult:
-        """Send to all targets and return how it went for each. Never raises for a target."""
+        """Send a message to all targets and return each one's outcome. A target's failure is not raised."""

@@ -84,14 +84,14 @@ def test_what_is_proved_counts_alone():
     ("security", "node", "reason"),
     [
         (None, N1, None),
-        (None, N2, "prod:n2 is no node of this cluster"),
+        (None, N2, "prod:n2 is not a member of this cluster"),
         (None, NodeId("me"), "default:me is this node itself"),
         (ClusterSecurity(), N1, None),
         (ClusterSecurity(), N2, "it is not certain that this is prod:n2"),
         (ClusterSecurity(trusted=["10.0.0.0/8"]), NodeId("me"), "default:me is this node itself"),
-        (ClusterSecurity(trusted=["10.0.0.0/8"]), N2, "prod:n2 is no node of this cluster"),
+        (ClusterSecurity(trusted=["10.0.0.0/8"]), N2, "prod:n2 is not a member of this cluster"),
         (ClusterSecurity(trusted=["10.0.0.0/8"], allow=lambda node: node == N2), N2, None),
-        (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is no node of this cluster"),
+        (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is not a member of this cluster"),
     ],
 )
 async def test_the_gate(security, node, reason):
@@ -117,8 +117,8 @@ async def test_refusals_are_logged_once_a_minute_and_host(caplog):
     assert len(gate._refusals._hosts) == 1_024
     lines = [record.getMessage() for record in caplog.records if "10.1.2.3" in record.getMessage()]
     assert lines == [
-        "10.1.2.3:4711 was refused 1 times, the last time because prod:n2 is no node of this cluster",
-        "10.1.2.3:4711 was refused 60 times, the last time because prod:n2 is no node of this cluster",
+        "10.1.2.3:4711 was refused 1 times, the last time because prod:n2 is not a member of this cluster",
+        "10.1.2.3:4711 was refused 60 times, the last time because prod:n2 is not a member of this cluster",
     ]
 
 
@@ -131,7 +131,7 @@ async def test_a_call_that_speaks_for_another_is_refused():
 
     gate = MemberGate(NodeId("me"), {N1}.__contains__)
     gate.check(Call(), N1)
-    with pytest.raises(GRPCError, match="prod:n2 is no node of this cluster") as caught:
+    with pytest.raises(GRPCError, match="prod:n2 is not a member of this cluster") as caught:
         gate.check(Call(), N2)
     assert caught.value.status is Status.PERMISSION_DENIED
     assert gate.refused == 1

@@ -43,7 +43,7 @@ async def test_two_of_ours_and_one_of_theirs_make_progress(version, caplog):
         assert await leader.kv.get("k") == 1
         await until(lambda: leader.consensus.logless == {"default:x"})
         said = [r.message for r in caplog.records if r.levelname == "WARNING" and "persist no log" in r.message]
-        assert any("Of default:a, default:b, 2 have to be up" in text for text in said), said
+        assert any("Of default:a, default:b, 2 must be up" in text for text in said), said
         await until(lambda: '{"Put":{"key":"k","value":1}}' in peer.consensus.commands)
 
 
@@ -72,7 +72,7 @@ async def test_a_node_of_theirs_stays_a_learner(version):
     """Its vote would not count, so it gets none; the caller is told why."""
     async with mixed("a", "", version) as (cluster, _), OrbitRsNode(version, "x") as peer:
         leader = await cluster.leader()
-        with pytest.raises(ProposalDropped, match="default:x keeps no log"):
+        with pytest.raises(ProposalDropped, match="default:x persists no log"):
             await leader.consensus.add_node(NodeId("x"), peer.target)
         await leader.kv.put("k", 1)
         assert leader.consensus.get_cluster_nodes() == [NodeId("a")]
@@ -129,7 +129,7 @@ async def test_transport_with_only_the_three_calls_is_rejected():
         async def broadcast_heartbeat(self, nodes, request): ...
 
     async with RaftConsensus(NodeId("a"), [NodeId("a")]) as consensus:
-        with pytest.raises(ConfigurationError, match="Trait is no RaftTransport: it lacks run and send"):
+        with pytest.raises(ConfigurationError, match="Trait is not a RaftTransport: it lacks run and send"):
             await consensus.start(Trait())
 
 

@@ -270,7 +270,7 @@ async def test_a_proposal_without_a_majority_has_no_known_outcome():
 async def test_wrong_uses_are_told():
     """Before anything begins."""
     node = NodeId("a")
-    with pytest.raises(ConfigurationError, match="not among"):
+    with pytest.raises(ConfigurationError, match="not in cluster_nodes"):
         RaftConsensus(node, [NodeId("b")])
     consensus = RaftConsensus(node, [node])
     with pytest.raises(ConfigurationError, match="async with"):

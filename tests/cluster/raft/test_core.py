@@ -979,7 +979,7 @@ def test_a_lease_ages_while_its_holder_stands_still():
 
 def test_leases_need_check_quorum():
     """Thesis §6.4.1: without it nobody respects the lease."""
-    with pytest.raises(ConfigurationError, match="lease_reads.*check_quorum"):
+    with pytest.raises(ConfigurationError, match="requires check_quorum"):
         CoreConfig(lease_reads=True, check_quorum=False)
 
 
@@ -1149,7 +1149,7 @@ def test_a_broken_invariant_is_an_error_and_not_a_guess():
         node.core.log._truncate(2)
     with pytest.raises(InternalError, match="the log ends at 2"):
         node.core.log.commit_to(3)
-    with pytest.raises(InternalError, match="applied is 2"):
+    with pytest.raises(InternalError, match="2 is applied"):
         node.core.compact(Snapshot(3, 1), keep=0)
     with pytest.raises(InternalError, match="gap"):
         RaftLog(Snapshot(3, 1), log(1, 1))

@@ -222,7 +222,7 @@ async def test_other_nodes_do_not_hear_how_a_machine_failed(name, caplog):
         assert str(machine.raised) in caplog.text
         with pytest.raises(RpcError) as caught:
             await stub.request_vote(VoteRequestProto(term=10, candidate_id="default:b"))
-    assert str(caught.value) == "UNAVAILABLE: default:a takes no part now"
+    assert str(caught.value) == "UNAVAILABLE: Raft node default:a is not running"
 
 
 @pytest.mark.parametrize("name", [*CONTAINED, "no coroutine"])
@@ -417,7 +417,7 @@ async def test_a_defect_ends_the_node_and_not_its_program(where, blocking, monke
         core = consensus._driver.core
         if where == "addresses":
             monkeypatch.setattr(consensus._router, "update_addresses", fail)
-            consensus._news._seen = ()  # there is news
+            consensus._notifications._seen = ()
         else:
             monkeypatch.setattr(core, where, fail)
         with logged(caplog, 1):
@@ -425,7 +425,7 @@ async def test_a_defect_ends_the_node_and_not_its_program(where, blocking, monke
                 while True:  # until the next tick, for one of them
                     consensus.receive(TimeoutNow(0, "default:a", "default:a"))
                     await consensus.propose(bad("good"))
-            with pytest.raises(InternalError, match="Raft has failed with ZeroDivisionError") as caught:
+            with pytest.raises(InternalError, match="Raft failed with ZeroDivisionError") as caught:
                 await consensus.wait_stopped()
         assert isinstance(caught.value.__cause__, ZeroDivisionError)
 
@@ -435,7 +435,7 @@ async def test_a_node_that_is_busy_need_not_hear_of_lost_messages():
     """As many intentions wait as there may: a connection that ends then ends nothing else."""
     async with alone(nodes="abc") as consensus:
         waiters = []
-        with pytest.raises(ProposalDropped, match="4096 intentions wait"):
+        with pytest.raises(ProposalDropped, match="4096"):
             while True:
                 waiters.append(consensus._driver.propose(b"1"))
         consensus.unreachable("default:b")

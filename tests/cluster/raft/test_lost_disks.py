@@ -110,8 +110,10 @@ async def test_no_acknowledged_write_is_lost_with_a_disk(tmp_path, caplog):
         await kv.put("more", 2)
         await until(lambda: cluster["c"].store.values == {"precious": 1, "more": 2})
     said = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert any("default:a: these members have a new log: default:c; they have lost their disk" in text for text in said)
-    assert any("default:a: these members have caught up, and count: default:c" in text for text in said)
+    assert any("default:a: these members started with an empty log: default:c" in text for text in said)
+    assert any(
+        "default:a: these members have caught up and now count towards quorums: default:c" in text for text in said
+    )
 
 
 async def test_a_damaged_node_begins_again_from_the_others(tmp_path):

@@ -82,5 +82,5 @@ async def test_a_transport_that_fails_has_lost_a_message(routes, caplog):
     transport.broken = True
     with caplog.at_level(logging.ERROR):
         router.send(REQUEST)
-    assert [record.getMessage() for record in caplog.records] == ["<Transport> failed"]
+    assert [record.getMessage() for record in caplog.records] == ["Raft transport <Transport> failed"]
     assert repr(router) == "<MessageRouter of default:a by <Transport>>"

@@ -160,7 +160,7 @@ def test_leadership_is_not_handed_to_a_member_without_a_log():
     """It would never send an entry."""
     a = led()
     step(a, yes("x", 1, keeps_log=False))
-    with pytest.raises(ProposalDropped, match="a (durable )?log"):
+    with pytest.raises(ProposalDropped, match="durable log"):
         a.core.transfer_leadership("x")
 
 
@@ -213,7 +213,7 @@ def test_without_a_majority_that_keeps_a_log_everything_is_refused_with_the_name
         lambda: a.core.read_index(1),
         lambda: a.core.transfer_leadership("x"),
     ):
-        with pytest.raises(ProposalDropped, match="these keep none: x, y"):
+        with pytest.raises(ProposalDropped, match=": x, y"):
             verb()
 
 

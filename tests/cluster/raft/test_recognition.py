@@ -82,7 +82,7 @@ async def test_one_call_speaks_for_one_node():
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
         async with colleague(leader) as (stub, metadata):
-            with pytest.raises(RpcError, match="default:y speaks for default:z as well") as caught:
+            with pytest.raises(RpcError, match="default:y carries a message from default:z") as caught:
                 async with stub.exchange(metadata=metadata, timeout=HANG) as stream:
                     for name in "yyz":
                         await stream.send_message(
@@ -186,7 +186,7 @@ async def test_what_others_could_not_read_is_not_proposed():
     async with running("a") as cluster:
         leader = await cluster.leader()
         for node, address in ((NodeId("b\n"), "b:1"), (NodeId("b" * 2_000), "b:1")):
-            with pytest.raises(ConfigurationError, match="cannot be the members of a cluster: the name of a node is"):
+            with pytest.raises(ConfigurationError, match="invalid cluster membership: the name of a node is"):
                 await leader.consensus.add_node(node, address)
         await leader.kv.put("x", 1)
     with pytest.raises(ConfigurationError, match="printable text"):

@@ -68,7 +68,7 @@ def test_a_term_is_not_left_for_one_that_is_out_of_reach(kind, term):
     before = repr(node.core)
     assert step(node, messages(term)[kind]) == []
     assert (repr(node.core), node.core.refusals.count) == (before, 1)
-    assert node.core.refusals.last == f"b speaks of term {term}, and this node is in 3"
+    assert node.core.refusals.last == f"b sent term {term}, but the local term is 3"
     assert repr(node.core.refusals) == "<Refusals: 1>"
 
 
@@ -151,7 +151,7 @@ def test_nobody_has_more_than_the_leader():
     core = net.elect("a")
     net.isolate("b", "c")
     step(net.nodes["a"], AppendEntriesResponse(1, "b", "a", True, match=9, log_id=2))
-    assert (core.progress["b"].match, core.refusals.last) == (1, "b has 9 entries, and its leader has 1")
+    assert (core.progress["b"].match, core.refusals.last) == (1, "b acknowledged index 9, but the log ends at 1")
     for number in range(8):
         core.propose(b"%d" % number)
     net.nodes["a"].collect()
@@ -169,7 +169,7 @@ def test_everybody_is_told_who_takes_over():
     core.transfer_leadership("b")
     net.settle()
     assert {(order.target, order.successor) for order in net.sent(TimeoutNow)} == {("b", "b"), ("c", "b")}
-    assert repr(net["c"]._succession) == "<Succession: b after term 1>"
+    assert repr(net["c"]._succession) == "<LeadershipTransfer to b after term 1>"
     assert net.leader() is net["b"]
 
 
@@ -196,7 +196,7 @@ def test_a_cluster_has_one_number():
     net.tick(5)
     number = core.kinship.number
     assert 0 < number <= 2**63
-    assert repr(core.kinship) == "<Kinship known>"
+    assert repr(core.kinship) == "<ClusterId known>"
     net.add("d")
     net.elect("b").propose_membership(Membership.of("bcd"))
     net.tick(20)
@@ -218,7 +218,7 @@ def test_a_number_is_confirmed_by_those_who_know_it():
     node = net.nodes["c"]
     node.wipe(Membership.of("abc"))
     kinship = node.core.kinship
-    assert repr(kinship) == "<Kinship unknown>"
+    assert repr(kinship) == "<ClusterId unknown>"
     for claim in (number + 1, number):
         assert not kinship.recognizes(claim)
         net.log.clear()

@@ -35,7 +35,7 @@ async def test_attempts_outlast_an_outage_and_the_open_circuit_breaker(reads):
 async def test_attempts_end_when_the_participant_stays_down():
     async with bank("a", "b") as nodes:
         nodes.wires.down.add("b:1")
-        with pytest.raises(TransactionAborted, match="cannot be asked") as caught:
+        with pytest.raises(TransactionAborted, match="failed to reach") as caught:
             await pay(nodes.nodes["a"], within=1)
         assert caught.value.retryable
         assert nodes.balance("a") == 100

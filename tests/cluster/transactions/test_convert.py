@@ -219,7 +219,7 @@ def test_what_is_wrong_is_named(kind, change, where):
 
 def test_a_message_says_something():
     """One without a kind is refused."""
-    with pytest.raises(DecodeError, match="none of its kinds is set"):
+    with pytest.raises(DecodeError, match="no field of the oneof is set"):
         TransactionMessageConverter.from_proto(wire.TransactionMessageProto())
 
 
@@ -241,7 +241,7 @@ def test_compensations():
     """What makes up for a committed operation is an operation of another transaction."""
     operation = TransactionOperation("1", ACTOR, "debit", {"amount": 5}, {"action": "credit", "amount": 5})
     assert operation.compensating("2") == TransactionOperation("2", ACTOR, "credit", {"amount": 5})
-    with pytest.raises(ConfigurationError, match="no compensation"):
+    with pytest.raises(ConfigurationError, match="has no action"):
         operation.compensating("2").compensating("3")
 
 

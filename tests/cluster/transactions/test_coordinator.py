@@ -123,7 +123,7 @@ async def test_a_sender_that_breaks(caplog):
 
     actors = Actors(say)
     async with coordinating(actors) as coordinator:
-        with pytest.raises(TransactionAborted, match="cannot be asked: RuntimeError"):
+        with pytest.raises(TransactionAborted, match="failed to reach Account/a: RuntimeError"):
             await coordinator.commit_transaction(await begun(coordinator, A))
         actors.say = actors.obey
         await coordinator.commit_transaction(await begun(coordinator, A))
@@ -142,7 +142,7 @@ async def test_an_answer_that_cannot_be(caplog):
     async with coordinating(actors) as coordinator:
         await coordinator.commit_transaction(await begun(coordinator, A))
         assert [kind for kind, *_ in actors.sent] == ["Prepare", "Prepare", "Commit"]
-    assert "Account/b takes no part" in caplog.text
+    assert "Account/b is not a participant" in caplog.text
 
 
 async def test_votes_by_messages_of_their_own():
@@ -157,7 +157,7 @@ async def test_votes_by_messages_of_their_own():
 
         tasks.start_soon(commit)
         await until(lambda: actors.sent)
-        with pytest.raises(TransactionRefused, match="takes no part"):
+        with pytest.raises(TransactionRefused, match="is not a participant"):
             await coordinator.receive(Vote(identity, B, TransactionVote.yes()), NodeId("n2"))
         await coordinator.receive(Vote(identity, A, TransactionVote.yes()), NodeId("n2"))
         await until(lambda: actors.sent[-1][0] == "Commit")

@@ -90,7 +90,7 @@ def test_a_no_aborts_the_others():
     vote(core, identity, A)
     step = vote(core, identity, B, TransactionVote.no("not enough money"))
     [outgoing] = step.now
-    assert outgoing == Outgoing(Abort(identity, "Account/b votes NO: not enough money"), (A, C))
+    assert outgoing == Outgoing(Abort(identity, "Account/b voted NO: not enough money"), (A, C))
     assert (step.records, step.lazy) == ((), ())
     assert core.status(identity).kind is StateKind.ABORTING
 
@@ -116,7 +116,7 @@ def test_timeout_tells_uncertain_votes_from_missing_ones():
     core, identity, _ = begun(A, B)
     vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy"))
     core.tick(1_000.0)
-    assert core.get(identity).reason.startswith(f"no vote of {B} and only UNCERTAIN votes of {A} within ")
+    assert core.get(identity).reason.startswith(f"no vote from {B} and only UNCERTAIN votes from {A} within ")
 
 
 def test_who_says_yes_to_an_aborted_transaction_is_told():
@@ -164,7 +164,7 @@ def test_a_late_vote_aborts():
     for now in (1.0, 3.0, 7.0):
         assert isinstance(core.tick(now).now[0].message, Prepare)
     step = core.tick(10.0)
-    assert step.now == (Outgoing(Abort(identity, "no vote of Account/b within 10 s"), (A, B)),)
+    assert step.now == (Outgoing(Abort(identity, "no vote from Account/b within 10 s"), (A, B)),)
     assert step.news[0].state.kind is StateKind.TIMED_OUT
     assert core.status(identity).kind is StateKind.TIMED_OUT
 
@@ -181,7 +181,7 @@ def test_a_decided_transaction_has_no_timeout():
     """Nothing undoes a decision: not time, not its owner, not a no that comes late."""
     core, identity, _ = decided(A, B)
     assert isinstance(core.tick(1_000.0).after[0].message, Commit)
-    with pytest.raises(TransactionRefused, match="is committing; it is too late"):
+    with pytest.raises(TransactionRefused, match="is committing: too late"):
         core.abort(identity, "", 3.0)
     assert vote(core, identity, A, TransactionVote.no("no")) == Step()
     assert core.undelivered(identity, A, "down", 3.0) == Step()
@@ -213,7 +213,7 @@ def test_a_participant_that_cannot_be_reached():
     vote(core, identity, A)
     assert core.undelivered(identity, A, "late news", 1.0) == Step()
     [outgoing] = core.undelivered(identity, B, "UNAVAILABLE", 1.0).now
-    assert outgoing == Outgoing(Abort(identity, "Account/b cannot be asked: UNAVAILABLE"), (A, B))
+    assert outgoing == Outgoing(Abort(identity, "failed to reach Account/b: UNAVAILABLE"), (A, B))
 
 
 def test_a_transaction_that_is_not_known_is_aborted():
@@ -294,7 +294,7 @@ def test_orders_that_cannot_be():
     """Each is refused, and says why."""
     core, identity, _ = begun(A, commit=False)
     other = TransactionId.generate(THERE)
-    with pytest.raises(TransactionRefused, match="known already"):
+    with pytest.raises(TransactionRefused, match="already exists"):
         core.begin(identity, 0.0)
     with pytest.raises(TransactionRefused, match="not default:n1"):
         core.begin(other, 0.0)
@@ -302,7 +302,7 @@ def test_orders_that_cannot_be():
         core.status(other)
     with pytest.raises(TransactionRefused, match="was not asked"):
         vote(core, identity, A)
-    with pytest.raises(TransactionRefused, match="is there already"):
+    with pytest.raises(TransactionRefused, match="duplicate operation"):
         core.add_operation(identity, TransactionOperation("0", B, "add"))
     with pytest.raises(TransactionRefused, match="is not known"):
         core.commit(TransactionId.generate(HERE), 0.0)
@@ -311,9 +311,9 @@ def test_orders_that_cannot_be():
         core.commit(identity, 0.0)
     with pytest.raises(TransactionRefused, match="preparing already"):
         core.add_operation(identity, TransactionOperation("9", B, "add"))
-    with pytest.raises(TransactionRefused, match="Account/b takes no part"):
+    with pytest.raises(TransactionRefused, match="Account/b is not a participant"):
         vote(core, identity, B)
-    with pytest.raises(TransactionRefused, match="Account/b takes no part"):
+    with pytest.raises(TransactionRefused, match="Account/b is not a participant"):
         acknowledge(core, identity, B)
     empty = begun(commit=False, core=core)[1]
     with pytest.raises(TransactionRefused, match="no operations"):
@@ -332,13 +332,13 @@ def test_limits():
     core = CoordinatorCore(HERE, TransactionConfig(max_transactions=2, max_operations=1))
     _, first, _ = begun(A, core=core)
     begun(A, core=core)
-    with pytest.raises(TransactionRefused, match="2 transactions are under way"):
+    with pytest.raises(TransactionRefused, match=r"max_transactions \(2\)"):
         begun(A, core=core)
     core.abort(first, "", 1.0)
     _, third, _ = begun(A, core=core, commit=False)
     assert first not in core.transactions
     assert core.status(first).kind.aborts
-    with pytest.raises(TransactionRefused, match="has 1 operations"):
+    with pytest.raises(TransactionRefused, match="max_operations"):
         core.add_operation(third, TransactionOperation("1", A, "add"))
 
 

@@ -138,7 +138,7 @@ async def test_a_participant_that_is_down():
     """Before the decision its silence aborts; the others are free again."""
     async with bank("a", "b", "c", legacy=False) as cluster:
         await cluster.stop("c")
-        with pytest.raises(TransactionAborted, match="Account-c/1 cannot be asked"):
+        with pytest.raises(TransactionAborted, match="failed to reach Account-c/1"):
             await transfer(cluster.nodes["a"], account("b"), account("c"), 10)
         await until(lambda: cluster.nodes["b"].participants.in_doubt == 0)
         assert cluster.balance("b") == 100
@@ -395,7 +395,7 @@ async def test_a_participant_that_votes_without_its_state():
     async with bank("a") as cluster:
         node = cluster.nodes["a"]
         node.service.participants = Blind()
-        with pytest.raises(TransactionRefused, match="does not say what its state is"):
+        with pytest.raises(TransactionRefused, match="did not return its state"):
             await node.coordinator.snapshot([account("a")])
 
 
@@ -430,7 +430,7 @@ async def test_attempts_end_with_what_no_other_would_change():
         assert await tried(TransactionAborted("not enough money")) == 1
         assert await tried(KeyError("a bug")) == 1
         assert await tried(TransactionAborted("busy", retryable=True), within=0.05) > 1
-        with pytest.raises(ConfigurationError, match="was not made"):
+        with pytest.raises(ConfigurationError, match="not entered"):
             async for _ in coordinator.attempts():
                 pass
 
@@ -470,7 +470,7 @@ async def test_misuse_is_told():
         await node.coordinator.begin_transaction()
     with pytest.raises(ConfigurationError, match="not open"):
         await node.participants.find(account("a")).abort(None, "")
-    with pytest.raises(TransactionRefused, match="no actor of the type 'X'"):
+    with pytest.raises(TransactionRefused, match="'X' is not registered"):
         node.state(AddressableReference("X", StringKey("1")))
     with pytest.raises(ConfigurationError, match="max_transactions"):
         TransactionConfig(max_transactions=0)

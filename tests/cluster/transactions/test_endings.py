@@ -78,7 +78,7 @@ async def test_what_a_behaviour_raises_is_a_no(where, name, caplog):
     async with bank("n1", "n2") as found:
         node = found.nodes["n1"]
         found.nodes["n2"].participants._behaviours["Account-n2"] = wild
-        with logged(caplog, 1), pytest.raises(TransactionAborted, match="votes NO") as caught:
+        with logged(caplog, 1), pytest.raises(TransactionAborted, match="voted NO") as caught:
             await transfer(node, account("n1"), account("n2", "bad"), 30)
         assert "secret" not in str(caught.value)
         assert ("no money" in str(caught.value)) == (name == "refusal")
@@ -217,7 +217,7 @@ async def test_what_a_coordinators_sender_raises_is_no_answer(name, caplog):
     wrong = {"wrong type": 5, "wrong deliveries": BroadcastResult({GOOD: None})}
     sender = Sender(None if name in wrong else await ending(name), wrong.get(name))
     async with TransactionCoordinator(HERE, sender, config=FAST) as coordinator:
-        with logged(caplog, 1), pytest.raises(TransactionAborted, match="cannot be asked") as caught:
+        with logged(caplog, 1), pytest.raises(TransactionAborted, match="failed to reach") as caught:
             await commit(coordinator, GOOD)  # the Prepare, and the Abort, which is told at DEBUG
         assert "secret" not in str(caught.value)
         sender.wild = False
@@ -372,7 +372,7 @@ async def test_what_a_resolver_raises_is_a_target_that_is_not_reached(where, nam
             if where == "cached_owner":
                 await transfer(node, account("n1"), account("n2", "bad"), 30)
             else:
-                with pytest.raises(TransactionAborted, match="cannot be asked") as caught:
+                with pytest.raises(TransactionAborted, match="failed to reach") as caught:
                     await transfer(node, account("n1"), account("n2", "bad"), 30)
                 assert "secret" not in str(caught.value)
         records = [record for record in caplog.records if record.exc_info]

@@ -131,12 +131,12 @@ async def test_a_participant_speaks_from_where_it_lives():
         for message in (Vote(identity, name, TransactionVote.yes()), Acknowledge(identity, name)):
             assert await verdict(gate, home, message, coordinator=coordinator) is None
             _, reason = await verdict(gate, other, message, coordinator=coordinator)
-            assert reason == f"{name} lives on {home}, and not on {other}"
+            assert reason == f"{name} is hosted on {home}, not on {other}"
     nowhere = TransactionGate(HERE, listed(THERE, ELSEWHERE))
     for sender in (THERE, ELSEWHERE):
         assert await verdict(nowhere, sender, Acknowledge(identity, A), coordinator=coordinator) is None
     _, reason = await verdict(nowhere, GONE, Acknowledge(identity, A), coordinator=coordinator)
-    assert reason == "default:gone is no node of this cluster"
+    assert reason == "default:gone is not a member of this cluster"
 
 
 async def test_who_has_voted_acknowledges():
@@ -147,7 +147,7 @@ async def test_who_has_voted_acknowledges():
     coordinator.homes[A] = ELSEWHERE
     assert await verdict(gate, ELSEWHERE, Acknowledge(identity, A), coordinator=coordinator) is None
     _, reason = await verdict(gate, THERE, Acknowledge(identity, A), coordinator=coordinator)
-    assert reason == "Account/a lives on default:elsewhere, and not on default:there"
+    assert reason == "Account/a is hosted on default:elsewhere, not on default:there"
 
 
 async def test_who_is_not_listed_begins_nothing_and_ends_what_it_began():
@@ -161,7 +161,7 @@ async def test_who_is_not_listed_begins_nothing_and_ends_what_it_began():
     gate = TransactionGate(HERE, listed(THERE))
     for message in orders(new):
         _, reason = await verdict(gate, GONE, message, participants=Knows())
-        assert reason == "default:gone is no node of this cluster"
+        assert reason == "default:gone is not a member of this cluster"
     verdicts = [await verdict(gate, GONE, message, participants=Knows()) for message in orders(begun)]
     assert [each is None for each in verdicts] == [False, False, True, True, True]
 
@@ -186,7 +186,7 @@ async def test_a_directory_that_does_not_answer():
     message = prepare(TransactionId.generate(THERE))
     status, reason = await verdict(gate, THERE, message)
     assert (status, gate.refused) == (Status.UNAVAILABLE, 0)
-    assert reason == "it cannot be said now whether default:there is a node"
+    assert reason == "cannot check whether default:there is a cluster member; retry later"
     for directory.error in (NodeNotFound("nobody"), ClusterError("nobody")):
         assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
 
@@ -262,7 +262,7 @@ ABORTED = TransactionState(StateKind.ABORTED)
         (5, ABORTED, None),  # it has that log, and the Prepare is late
         (5, UNKNOWN, Status.PERMISSION_DENIED),
         (5, None, None),
-        (5, TransactionRefused("nobody here knows whom to tell"), None),
+        (5, TransactionRefused("participants are unknown"), None),
         (5, RpcError(Status.UNIMPLEMENTED, "no such service"), None),
         (5, Unavailable(Status.UNAVAILABLE, "nobody listens"), Status.UNAVAILABLE),
         (0, TransactionState(StateKind.PREPARING), None),
@@ -349,7 +349,7 @@ async def test_a_coordinator_is_asked_a_few_questions_at_a_time():
         tasks.start_soon(verdict, gate, ELSEWHERE, prepare(TransactionId.generate(ELSEWHERE)))
         await until(lambda: ELSEWHERE in sender.asked)
         tasks.cancel_scope.cancel()
-    assert repr(gate._provenance) == "<Provenance for default:here, 0 questions>"
+    assert repr(gate._provenance) == "<CoordinatorVerifier of default:here, 0 queries>"
 
 
 async def test_a_log_is_known_on_every_connection():
@@ -392,4 +392,4 @@ async def test_a_clock_that_is_ahead():
     assert await verdict(gate, THERE, prepare(soon)) is None
     assert await verdict(gate, THERE, prepare(numbered)) is None
     _, reason = await verdict(gate, THERE, prepare(late))
-    assert reason == "default:there orders its transactions by a clock that is ahead"
+    assert reason == "the transaction of default:there has a creation time in the future"

@@ -121,7 +121,7 @@ def test_what_cannot_be_done_is_a_no():
         ("Account/a failed", [TransactionOperation("1", A, "odd")], A),
         ("there is no operation for Account/a", [], A),
         (
-            "no actor of the type 'Ship' takes part here",
+            "the actor type 'Ship' is not registered as a participant",
             [TransactionOperation("1", A, "x")],
             AddressableReference("Ship", StringKey("1")),
         ),
@@ -271,9 +271,9 @@ def test_orders_that_cannot_be():
     prepare(core, committed)
     core.commit(A, committed, 0.0)
     for step, reason in (
-        (core.commit(A, never, 0.0), "cannot commit .*: to it that is unknown"),
-        (core.commit(A, aborted, 0.0), "cannot commit .*: to it that is aborted"),
-        (core.abort(A, committed, "", 0.0), "cannot abort .*: to it that is committed"),
+        (core.commit(A, never, 0.0), "cannot commit .*: its local state is unknown"),
+        (core.commit(A, aborted, 0.0), "cannot commit .*: its local state is aborted"),
+        (core.abort(A, committed, "", 0.0), "cannot abort .*: its local state is committed"),
     ):
         assert step.records == step.lazy == ()
         assert not said(step).success
@@ -354,7 +354,7 @@ def test_only_the_newest_are_remembered_and_nothing_older_is_new():
     assert core.standing(A, ids[0]) is Standing.PAST
     assert core.standing(A, ids[-1]) is Standing.COMMITTED
     vote = said(prepare(core, ids[0])).vote
-    assert (vote.kind, vote.reason) == (VoteKind.NO, "it is older than what is remembered here")
+    assert (vote.kind, vote.reason) == (VoteKind.NO, "the transaction is older than this participant's history")
     assert said(core.commit(A, ids[0], 0.0)).success
     assert said(core.abort(A, ids[0], "", 0.0)).success
     assert core.status(A, ids[0]) is None

@@ -59,7 +59,7 @@ def test_who_never_decides_leaves_room_for_others():
     """One has half of the votes, the second a third of what was left, and the next one is still heard."""
     core = made(max_in_doubt=90)
     first, no = fill(core, HOSTILE)
-    assert (len(first), no.retryable, no.reason) == (45, True, "default:hostile leaves too much undecided here")
+    assert (len(first), no.retryable, no.reason) == (45, True, "default:hostile has too many in-doubt votes")
     second, _ = fill(core, OTHER)
     assert len(second) == 23
     assert prepare(core, HONEST, "x")[1].kind is VoteKind.YES

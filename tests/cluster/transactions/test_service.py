@@ -234,7 +234,7 @@ async def test_a_broadcast_has_a_limit():
     with pytest.raises(GRPCError) as raised:
         await service.broadcast_transaction_message(broadcast(Commit(ID), *[A] * 1_001))
     assert raised.value.status is Status.INVALID_ARGUMENT
-    assert raised.value.message == "BroadcastMessageRequest.targets: there are 1001; one request may have 1000"
+    assert raised.value.message == "BroadcastMessageRequest.targets: 1001 exceed the limit of 1000 per request"
     assert one.heard == []
 
 
@@ -250,7 +250,10 @@ async def test_a_participant_that_fails_is_not_a_refusal(caplog):
     ("broken", "where"),
     [
         (lambda r: setattr(r, "message", None), "Request.message: it is missing"),
-        (lambda r: setattr(r, "message", TransactionMessageProto()), "message.message_type: none of its kinds is set"),
+        (
+            lambda r: setattr(r, "message", TransactionMessageProto()),
+            "message.message_type: no field of the oneof is set",
+        ),
         (
             lambda r: setattr(r, "message", TransactionMessageProto(prepare=PrepareMessage())),
             "message.prepare.transaction_id: it is missing",
@@ -340,9 +343,9 @@ async def test_peers_that_do_not_take_answers_in_the_response():
     unknown = TransactionId.generate(HERE)
     response = await service.send_transaction_message(request(QueryStatus(unknown), coordinator_of(HERE), inline=False))
     assert not response.success
-    assert "nobody here knows whom to tell" in response.error_message
+    assert "participants are unknown" in response.error_message
     response = await serving((A, Recorder())).send_transaction_message(request(Commit(ID), inline=False))
-    assert response.error_message == "default:here has no sender to answer with"
+    assert response.error_message == "default:here cannot send a separate reply: it has no sender"
 
 
 async def test_health():
@@ -414,7 +417,7 @@ async def test_duplicates_and_impossible_orders_of_durable_participants():
         assert (
             reply_of(refused).error
             == refused.error_message
-            == f"Account/a cannot commit {never}: to it that is unknown"
+            == f"Account/a cannot commit {never}: its local state is unknown"
         )
         for _ in range(2):
             assert reply_of(await say(Abort(never, "x"))) == Acknowledge(never, A)
@@ -464,4 +467,4 @@ async def test_reading():
     service = serving((A, Readable()), (B, Recorder()))
     assert reply_of(await service.send_transaction_message(request(Read(ID)))) == ActorState(ID, '{"x":1}')
     assert "cannot be read" in (await service.send_transaction_message(request(Read(ID), B))).error_message
-    assert "has not asked" in (await service.send_transaction_message(request(ActorState(ID, "1")))).error_message
+    assert "unrequested" in (await service.send_transaction_message(request(ActorState(ID, "1")))).error_message

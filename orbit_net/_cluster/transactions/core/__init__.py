@@ -1,4 +1,6 @@
-"""The cores of two-phase commit: pure state machines of coordinator and participants, and what they say and store."""
+"""Two-phase commit as sans-IO state machines for the coordinator and the participants, with their messages and
+records.
+"""
 
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.participant import ParticipantCore

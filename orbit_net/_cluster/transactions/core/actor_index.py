@@ -1,4 +1,4 @@
-"""The actors of a transaction, found by its id: anybody may ask how a transaction stands."""
+"""An index from transaction ID to participating actors, for status queries."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class ActorIndex:
-    """The names of a history by the text of their transactions, whose hash costs nothing."""
+    """Indexes ``(actor, transaction)`` pairs by the transaction's UUID string, which is cheap to hash."""
 
     __slots__ = ("_names",)
 
@@ -21,12 +21,12 @@ class ActorIndex:
         return len(self._names)
 
     def add(self, name: tuple[AddressableReference, TransactionId]) -> None:
-        """Take in a name that is not there."""
+        """Add a pair that is not in the index."""
         self._names.setdefault(name[1].id, []).append(name)
 
     def remove(self, name: tuple[AddressableReference, TransactionId]) -> None:
-        """Forget a name that is there."""
-        # What is forgotten is the oldest, so it is found at the beginning.
+        """Remove a pair that is in the index."""
+        # The oldest pair is evicted first, so it is at the front of the list.
         names = self._names[name[1].id]
         names.remove(name)
         if not names:
@@ -34,7 +34,7 @@ class ActorIndex:
 
     def find(self, transaction_id: TransactionId) -> list[AddressableReference]:
         """Return the actors of a transaction."""
-        # Anybody may give his transaction the text of another one.
+        # A peer can reuse another transaction's UUID, so compare the whole ID.
         return [actor for actor, known in self._names.get(transaction_id.id, ()) if known == transaction_id]
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""The settings of coordinators and participants."""
+"""Configuration of the transaction coordinator and participants."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ from orbit_net.errors import ConfigurationError
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionConfig:
-    """Limits and times of a coordinator. Times in seconds or :class:`~datetime.timedelta`.
+    """Timeouts and limits of a transaction coordinator. Times are seconds or :class:`~datetime.timedelta`.
 
-    - ``timeout``: for the votes of one transaction; afterwards it is aborted. As Orbit's documentation has it.
-    - ``idle_timeout``: how long a transaction may collect operations before it is given up.
-    - ``completion_timeout``: how long ``commit_transaction`` waits after the decision until all have carried it out. It
-      goes on afterwards, so this is only what a caller likes to wait.
-    - ``resend_initial``, ``resend_max``: who does not vote or acknowledge is told again after the first, then after
-      twice as long, and so on up to the second: soon enough for a lost message, seldom enough for a node that is down.
-    - ``lock_timeout``: how long a transaction waits until those are decided that came before it to this coordinator and
-      share actors with it; afterwards it is aborted, and may be tried again.
-    - ``max_transactions`` at a time, unfinished ones included: beyond it none is begun, so nothing piles up.
-    - ``max_operations`` of one transaction.
+    Args:
+        timeout: Limit for collecting the votes, after which the transaction aborts.
+        idle_timeout: Limit between the start of a transaction and its commit request.
+        completion_timeout: How long ``commit_transaction`` waits for acknowledgements after the decision. Delivery
+            continues in the background.
+        resend_initial: First delay before a message without a response is resent. It doubles each time.
+        resend_max: Maximum delay between resends.
+        lock_timeout: Limit for waiting behind this coordinator's earlier transactions on the same actors. The abort is
+            retryable.
+        max_transactions: Maximum unfinished transactions. Further ones are rejected.
+        max_operations: Maximum operations in one transaction.
     """
 
     timeout: Seconds = seconds(30.0)
@@ -48,20 +49,20 @@ class TransactionConfig:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParticipantConfig:
-    """Limits and times of the participants of one node. Times in seconds or :class:`~datetime.timedelta`.
+    """Timeouts and limits of one node's transaction participants. Times are seconds or :class:`~datetime.timedelta`.
 
-    A participant that has voted yes and hears nothing asks the coordinator after ``ask_initial``, then after twice as
-    long, up to ``ask_max``: its actor is locked meanwhile, and a question is cheap. ``remembered`` is how many ended
-    transactions of each coordinator are known, so that late duplicates are told from new ones; what is older is
-    refused.
+    One coordinator may use half of each in-doubt limit, two a third each, and so on, so that one that never decides
+    cannot block the others. Beyond its share, it gets retryable no votes.
 
-    A transaction that wants a locked actor waits for its turn, at most ``lock_timeout``, and for one that is older than
-    itself only some times as long as an actor is usually locked; ``max_waiting`` is how many may wait for one actor.
-
-    At most ``max_in_doubt`` votes wait for their coordinators, with ``max_doubt_size`` characters of the states that
-    the actors have if they commit. One coordinator may have half of either, two a third each, so that one which never
-    decides leaves room for others; what is beyond gets a no, and may come again. Half are five actors for each of the
-    thousand transactions that a coordinator has at a time.
+    Args:
+        ask_initial: Delay before an in-doubt participant first queries the coordinator. It doubles each time.
+        ask_max: Maximum delay between queries.
+        remembered: Finished transactions retained per coordinator, to detect duplicates. Older ones are rejected.
+        lock_timeout: Limit for waiting for a locked actor. Waiting for an older transaction ends sooner, after a few
+            typical lock durations.
+        max_waiting: Maximum transactions waiting for one actor.
+        max_in_doubt: Maximum yes votes that wait for a decision.
+        max_doubt_size: Maximum total characters of the actor states prepared by those votes.
     """
 
     ask_initial: Seconds = seconds(1.0)

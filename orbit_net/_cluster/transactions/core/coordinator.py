@@ -1,11 +1,9 @@
-"""The coordinator of two-phase commit: messages and time in, records and messages out.
+"""The two-phase commit coordinator as a sans-IO state machine: messages and time in, records and messages out.
 
-No I/O, no clock, no chance. *Theory of operation* (presumed abort, after Mohan, Lindsay and Obermarck, 1986):
-
-A transaction collects operations, asks every participant to prepare, and commits if all vote yes. That decision is a
-record in the log before anybody hears of it, and stays there until everybody has carried it out. An abort leaves no
-record: a transaction that nobody knows is aborted, so a coordinator that crashes before its decision has aborted, and
-whoever asks is told so. Both decisions are repeated until they are acknowledged; after a crash those in the log are.
+The protocol is presumed abort (Mohan, Lindsay and Obermarck, 1986). A transaction collects operations, sends Prepare to
+every participant, and commits if all vote yes. A commit decision is logged before it is sent, and stays in the log
+until all have acknowledged it. An abort is not logged: an unknown transaction counts as aborted, so a crash before the
+decision aborts it. Decisions are resent until they are acknowledged, logged ones also after a crash.
 """
 
 from __future__ import annotations
@@ -36,19 +34,18 @@ if TYPE_CHECKING:
 
 
 class ActorQueues:
-    """A queue for each actor. A transaction whose turn it is stands first in all of its queues.
+    """A FIFO queue of transactions per actor. A transaction may prepare when it is first in all of its queues.
 
-    A takes x and y, B takes y and z: they enter all of their queues at one stroke, so what is before another in one
-    queue is before it in each, and nobody waits in a circle.
+    It enters all of them atomically, so the order is the same in every queue and no deadlock is possible.
     """
 
     def __init__(self) -> None:
         self._queues: dict[AddressableReference, dict[TransactionId, None]] = {}
         self._behind: dict[TransactionId, int] = {}
-        """In how many of its queues a transaction is not the first."""
+        """For each transaction, the number of queues in which it is not first."""
 
     def enter(self, transaction_id: TransactionId, actors: Iterable[AddressableReference]) -> bool:
-        """Enter the queues of some actors; return whether it is the first in all of them."""
+        """Enqueue a transaction for its actors, and return whether it is first in all the queues."""
         behind = 0
         for actor in actors:
             queue = self._queues.setdefault(actor, {})
@@ -59,7 +56,7 @@ class ActorQueues:
         return not behind
 
     def leave(self, transaction_id: TransactionId, actors: Iterable[AddressableReference]) -> Iterator[TransactionId]:
-        """Leave some queues, if it is in them, and yield the transactions whose turn it is now."""
+        """Dequeue a transaction, and yield the transactions that are now first in all of their queues."""
         self._behind.pop(transaction_id, None)
         for actor in actors:
             queue = self._queues.get(actor, {})
@@ -83,19 +80,19 @@ class ActorQueues:
 CoordinatorStep: TypeAlias = Step[DecisionRecord]
 
 _SUPERSEDED: Final = 256
-"""Timers that count no more and are kept, beside one for each transaction, until they are cleared away."""
+"""Stale timers that may accumulate, in addition to one per transaction, before the heap is rebuilt."""
 _UNDECIDED: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING)
 _NUMBERS: Final = 40
-"""Bits of the numbers that one opening of a log has to give: a million a second for twelve days, and then the next."""
-_REMEMBERED: Final = 1_000
-"""Ended transactions whose end can still be asked for."""
+"""Bits of the transaction numbers reserved for each opening of the log: a million per second for twelve days."""
+_RETAINED: Final = 1_000
+"""Finished transactions that are retained for status queries."""
 
 
 @set_module("orbit_net.transactions")
 class CoordinatorCore:
-    """All transactions that one node coordinates; ``now`` is any clock in seconds that does not go back.
+    """The state machine for all transactions that one node coordinates. ``now`` is a monotonic time in seconds.
 
-    What a method returns is to be done as :class:`Step` says. ``transactions`` are those that are not ended.
+    Methods return a :class:`Step` for the driver to execute. ``transactions`` holds the unfinished ones.
     """
 
     # Deprecated names.
@@ -112,41 +109,43 @@ class CoordinatorCore:
         self._numbers = count(1)
         self._queues = ActorQueues()
 
-    # --- its owner -------------------------------------------------------------------------------
+    # --- application requests --------------------------------------------------------------------
 
     def next_number(self) -> int:
-        """Return what is larger than all numbers that were given with this log, whatever became of the clock.
+        """Return a transaction number greater than any that this log has issued, independent of the clock.
 
-        Only how often the log was opened is on disk; what an opening gives is above what all earlier ones gave.
+        Only the count of openings is persisted; each opening uses a higher range.
         """
         return next(self._numbers)
 
     def begin(self, transaction_id: TransactionId, now: float, timeout: float | None = None) -> None:
-        """Know a new transaction, whose votes may take ``timeout`` seconds.
+        """Register a new transaction, with ``timeout`` seconds for its votes.
 
-        Raises :class:`TransactionRefused` for the id of another node, one that is known, and one too many.
+        Raises :class:`TransactionRefused` for another node's ID, a duplicate, or at ``max_transactions``.
         """
         self._own(transaction_id)
         if transaction_id in self.transactions or transaction_id in self.ended:
-            raise TransactionRefused(f"the transaction {transaction_id} is known already")
+            raise TransactionRefused(f"the transaction {transaction_id} already exists")
         self._make_room()
         config = self.config
         chosen = config.timeout if timeout is None else timeout
         self._add(Transaction(transaction_id, timeout=chosen, deadline=now + config.idle_timeout, now=now))
 
     def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
-        """Add one operation. Raises :class:`TransactionRefused` once it is being committed, and beyond the limit."""
+        """Add an operation. Raises :class:`TransactionRefused` once the commit has started, or at
+        ``max_operations``.
+        """
         transaction = self._known(transaction_id)
         if transaction.phase is not Phase.ACTIVE:
-            raise TransactionRefused(f"the transaction {transaction_id} is {transaction.phase.value} already")
+            raise TransactionRefused(f"the transaction {transaction_id} is already {transaction.phase.value}")
         if len(transaction.operations) >= self.config.max_operations:
-            raise TransactionRefused(f"the transaction {transaction_id} has {self.config.max_operations} operations")
+            raise TransactionRefused(f"{transaction_id} has reached max_operations ({self.config.max_operations})")
         transaction.add(operation)
 
     def commit(self, transaction_id: TransactionId, now: float) -> CoordinatorStep:
-        """Ask the participants, once those are decided that came before and want some of the same.
+        """Start the prepare phase, as soon as earlier transactions on the same actors are decided.
 
-        Raises :class:`TransactionRefused` without operations, and at the second time.
+        Raises :class:`TransactionRefused` if there are no operations or the commit was already requested.
         """
         transaction = self._known(transaction_id)
         if not transaction.operations:
@@ -159,52 +158,50 @@ class CoordinatorCore:
         return Step()
 
     def _ask(self, transaction: Transaction, now: float) -> Outgoing:
-        """It is its turn: have the participants vote."""
+        """Send Prepare for a transaction that is first in all of its queues."""
         transaction.enter(Event.FIRST, now)
         transaction.deadline = now + transaction.timeout
         return self._tell(transaction, transaction.participants, now)
 
     def _next(self, transaction: Transaction, now: float) -> tuple[Outgoing, ...]:
-        """A transaction is decided: let those ask that have waited for it.
+        """Return the Prepare messages of the transactions that were waiting for this decided one.
 
-        To be said behind the decision. What overtakes that meets the lock of the participant, and waits or comes again.
+        Send them after the decision. One that overtakes it meets the participant's lock, and waits or is retried.
         """
         turns = self._queues.leave(transaction.id, transaction.participants)
         return tuple(self._ask(self.transactions[turn], now) for turn in turns)
 
     def abort(self, transaction_id: TransactionId, reason: str, now: float) -> CoordinatorStep:
-        """Give a transaction up. Raises :class:`TransactionRefused` once it is decided to commit."""
+        """Abort a transaction. Raises :class:`TransactionRefused` if the decision is to commit."""
         transaction = self._known(transaction_id)
-        # It is being done already, for whatever reason.
+        # Already aborting, possibly for another reason.
         if transaction.phase is Phase.ABORTING:
             return Step()
         return self._abort(transaction, Event.DROPPED, reason, now)
 
-    # --- its participants ------------------------------------------------------------------------
+    # --- participants' messages ------------------------------------------------------------------
 
     def vote(self, vote: Vote, now: float, *, sender: NodeId | None = None) -> CoordinatorStep:
-        """Take a vote that came from the node ``sender``.
+        """Process a vote from the node ``sender``.
 
-        Raises :class:`TransactionRefused` from one who takes no part, or was not asked.
+        Raises :class:`TransactionRefused` if the voter is not a participant or was not sent a Prepare.
         """
         transaction = self._find(vote.transaction_id)
         yes = vote.vote.kind is VoteKind.YES
         if transaction is None:
             ended = self.ended.get(vote.transaction_id)
-            # A no has aborted by itself. A late copy of a yes that was counted has been told to commit, and must not be
-            # told to abort now.
+            # A no voter has aborted by itself. A delayed duplicate of a counted yes must not be answered with Abort.
             if not yes or (ended is not None and ended.phase is Phase.COMMITTED) or self._is_lost(vote.transaction_id):
                 return Step()
-            # A was asked, and the coordinator crashed before its decision: it knows nothing of the transaction now, and
-            # A, which has voted yes, is locked until somebody tells it. Without a record nobody can have been told that
-            # it commits, so abort is the one answer that is right (presumed abort).
+            # The coordinator crashed before its decision, and the voter is still locked. Without a commit record no
+            # participant can have committed, so the answer is abort (presumed abort).
             reason = "its coordinator does not know the transaction: presumed aborted"
             return Step(after=(Outgoing(Abort(vote.transaction_id, reason), (vote.participant,), sender),))
         name = self._participant(transaction, vote.participant)
         if transaction.phase in (Phase.ACTIVE, Phase.QUEUED):
             raise TransactionRefused(f"{name} was not asked to prepare {vote.transaction_id}")
         if transaction.phase is Phase.ABORTING and yes:
-            # The abort overtook the Prepare, or was lost: whatever was acknowledged, this one is locked now.
+            # The Abort overtook the Prepare or was lost, so this participant is locked whatever it acknowledged.
             transaction.waiting[name] = transaction.participants[name]
             return Step(now=(Outgoing(transaction.message(), (transaction.participants[name],)),))
         if transaction.phase is not Phase.PREPARING:
@@ -216,17 +213,17 @@ class CoordinatorCore:
         if not yes:
             transaction.vetoes.add(name)
             transaction.retryable = vote.vote.retryable
-            return self._abort(transaction, Event.VETOED, f"{name} votes {vote.vote}", now)
+            return self._abort(transaction, Event.VETOED, f"{name} voted {vote.vote}", now)
         transaction.agree(name, vote.vote.state, sender)
         return Step() if transaction.waiting else self._decide(transaction, now)
 
     def acknowledge(self, acknowledge: Acknowledge, now: float) -> CoordinatorStep:
-        """Take an acknowledgement. Raises :class:`TransactionRefused` from one who takes no part."""
+        """Process an acknowledgement. Raises :class:`TransactionRefused` if its sender is not a participant."""
         transaction = self._find(acknowledge.transaction_id)
         if transaction is None:
             return Step()
         name = self._participant(transaction, acknowledge.participant)
-        # A copy of an acknowledgement, or the answer to what was said before the decision.
+        # A duplicate, or a response to a message from before the decision.
         if transaction.phase not in (Phase.COMMITTING, Phase.ABORTING) or name not in transaction.waiting:
             return Step()
         del transaction.waiting[name]
@@ -243,61 +240,60 @@ class CoordinatorCore:
         *,
         retryable: bool = False,
     ) -> CoordinatorStep:
-        """Take notice that a message did not reach a participant, retries included: before the decision, abort.
+        """Report that a message could not be delivered, even with retries. This aborts an undecided transaction.
 
         The abort is ``retryable`` if the participant may be reachable later, as after a restart.
         """
         transaction = self._find(transaction_id)
         if transaction is None or transaction.phase is not Phase.PREPARING:
             return Step()
-        # Its vote came by another way: it was reached after all, and only the answer to this message was lost.
+        # Its vote arrived separately, so only the response to this message was lost.
         if as_text(participant) not in transaction.waiting:
             return Step()
         transaction.retryable = retryable
-        return self._abort(transaction, Event.VETOED, f"{participant} cannot be asked: {reason}", now)
+        return self._abort(transaction, Event.VETOED, f"failed to reach {participant}: {reason}", now)
 
     def status(self, transaction_id: TransactionId) -> TransactionState:
-        """Return how a transaction stands; one that is not known is aborted. Raises for the id of another node.
+        """Return the state of a transaction. An unknown one is ABORTED, and one of a different log is UNKNOWN.
 
-        One of another log is UNKNOWN: that log may have had a decision. To be told to others as a message of
-        :attr:`Step.after` is.
+        Pass the result on only once earlier records are durable, like :attr:`Step.after`. Raises
+        :class:`TransactionRefused` for another node's transaction.
         """
         self._own(transaction_id)
         transaction = self.get(transaction_id)
         if self._is_lost(transaction_id):
-            return TransactionState(StateKind.UNKNOWN, "the log that its coordinator had then is gone")
+            return TransactionState(StateKind.UNKNOWN, "the coordinator no longer has the log of this transaction")
         if transaction is None:
             return TransactionState(StateKind.ABORTED, "the coordinator does not know it: presumed aborted")
         return transaction.state
 
     def get(self, transaction_id: TransactionId) -> Transaction | None:
-        """Return a transaction that is not ended, or ended lately."""
+        """Return an unfinished or recently finished transaction, or None."""
         return self.transactions.get(transaction_id) or self.ended.get(transaction_id)
 
-    # --- time, and what was before ---------------------------------------------------------------
+    # --- timers and recovery ---------------------------------------------------------------------
 
     def due(self) -> float | None:
-        """Return when :meth:`tick` has something to do, or None while there is nothing."""
+        """Return when :meth:`tick` must next be called, or None."""
         timers = self._timers
         while timers and not self._counts(timers[0]):
             heapq.heappop(timers)
         return timers[0][0] if timers else None
 
     def _counts(self, timer: tuple[float, int, Transaction]) -> bool:
-        """Whether a timer is not superseded by a later one, or by the end of its transaction."""
+        """Return whether a timer is still current and its transaction unfinished."""
         due, _, transaction = timer
         return transaction.due == due and transaction.id in self.transactions
 
     def _set_timer(self, transaction: Transaction) -> None:
         heapq.heappush(self._timers, (transaction.due, next(self._order), transaction))
-        # Those of a minute hence would hold what has ended long ago.
-        # Twice, so that what clearing costs is spread over as many timers as it goes through.
+        # Stale timers keep finished transactions alive until they expire. The factor of two amortises the rebuild.
         if len(self._timers) > 2 * len(self.transactions) + _SUPERSEDED:
             self._timers = [timer for timer in self._timers if self._counts(timer)]
             heapq.heapify(self._timers)
 
     def tick(self, now: float) -> CoordinatorStep:
-        """Let time pass: give up what is late, and repeat what was not answered."""
+        """Abort the transactions that have timed out, and resend unanswered messages."""
         messages: list[Outgoing] = []
         decisions: list[Outgoing] = []
         news: list[News] = []
@@ -319,23 +315,23 @@ class CoordinatorCore:
         if transaction.phase is Phase.ACTIVE:
             return f"it was not committed within {self.config.idle_timeout:g} s"
         if transaction.phase is Phase.QUEUED:
-            return f"others had its actors for {self.config.lock_timeout:g} s"
+            return f"timed out after {self.config.lock_timeout:g} s waiting for other transactions on its actors"
         silent = ", ".join(str(name) for name in transaction.waiting if name not in transaction.uncertain)
         uncertain = ", ".join(str(name) for name in transaction.waiting if name in transaction.uncertain)
-        causes = silent and f"no vote of {silent}", uncertain and f"only UNCERTAIN votes of {uncertain}"
+        causes = silent and f"no vote from {silent}", uncertain and f"only UNCERTAIN votes from {uncertain}"
         return f"{' and '.join(filter(None, causes))} within {transaction.timeout:g} s"
 
     @renamed_keywords(records="stored")
     def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorStep:
-        """Go on with what the log holds: tell the participants of each decision again."""
+        """Load the log's unfinished decisions, and resend them to their participants."""
         stored = stored_decisions(stored)
         self.log_id = stored.log_id
         self._numbers = count((stored.opened << _NUMBERS) + 1)
         messages = []
         for record in stored.decisions:
-            # Without operations: the votes were counted before the crash, and what is left is to tell.
+            # No operations are needed: only the decision remains to be delivered.
             transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
-            # Nothing is left to tell; it is kept for whoever asks how it ended.
+            # A failed transaction is retained only for status queries.
             if isinstance(record, Failed):
                 transaction.phase = Phase.COMMITTED
                 transaction.failure = record.reason
@@ -350,7 +346,7 @@ class CoordinatorCore:
     # --- decisions -------------------------------------------------------------------------------
 
     def _decide(self, transaction: Transaction, now: float) -> CoordinatorStep:
-        """Commit: persist it, then say it."""
+        """Decide to commit: persist the record, then send the decision."""
         transaction.enter(Event.AGREED, now)
         return Step(
             records=(Decided(transaction.id, tuple(transaction.participants.values())),),
@@ -362,8 +358,8 @@ class CoordinatorCore:
         transaction.enter(event, now)
         transaction.reason = reason
         turns = self._next(transaction, now)
-        # Who votes no has aborted by itself, and holds nothing. The others are told although their vote may be on its
-        # way: to be told twice is harmless, and to be locked is not.
+        # A no voter has aborted by itself. All others get Abort, even if their vote is outstanding, because a duplicate
+        # is harmless and a leaked lock is not.
         prepared = {
             name: reference for name, reference in transaction.participants.items() if name not in transaction.vetoes
         }
@@ -373,7 +369,7 @@ class CoordinatorCore:
         return Step(now=(message, *turns), news=(transaction.news(final=False),))
 
     def _finish(self, transaction: Transaction, now: float) -> CoordinatorStep:
-        """All have done what they were told, or never will: forget it."""
+        """Finish a transaction whose participants have all responded to the decision."""
         commits = transaction.phase is Phase.COMMITTING
         if transaction.phase is not Phase.ABORTED:
             transaction.enter(Event.DONE, now)
@@ -381,7 +377,7 @@ class CoordinatorCore:
         del self.transactions[transaction.id]
         self._remember(transaction)
         lazy: tuple[DecisionRecord, ...] = ()
-        # Lazy: should the record be lost in a crash, the decision is told once more, and acknowledged once more.
+        # Lazy: if a crash loses this record, the decision is only resent once more.
         if commits and transaction.refusals:
             transaction.failure = "; ".join(f"{name}: {reason}" for name, reason in transaction.refusals.items())
             lazy = (Failed(transaction.id, transaction.failure),)
@@ -393,10 +389,10 @@ class CoordinatorCore:
         transaction.operations.clear()
         transaction.states = {}
         self.ended[transaction.id] = transaction
-        if len(self.ended) > _REMEMBERED:
+        if len(self.ended) > _RETAINED:
             self.ended.popitem(last=False)
 
-    # --- telling ---------------------------------------------------------------------------------
+    # --- sending ---------------------------------------------------------------------------------
 
     def _tell(
         self, transaction: Transaction, whom: Mapping[AddressableReference, AddressableReference], now: float
@@ -416,7 +412,7 @@ class CoordinatorCore:
         self._set_timer(transaction)
 
     def _make_room(self) -> None:
-        """Have room for one more. What is aborting can be forgotten: those who still wait will ask."""
+        """Ensure capacity for one more transaction. An aborting one can be evicted: its participants will query."""
         if len(self.transactions) < self.config.max_transactions:
             return
         for transaction in self.transactions.values():
@@ -424,9 +420,9 @@ class CoordinatorCore:
                 del self.transactions[transaction.id]
                 self._remember(transaction)
                 return
-        raise TransactionRefused(f"{self.config.max_transactions} transactions are under way; try again later")
+        raise TransactionRefused(f"max_transactions ({self.config.max_transactions}) is reached; try again later")
 
-    # --- finding ---------------------------------------------------------------------------------
+    # --- lookup ----------------------------------------------------------------------------------
 
     def _own(self, transaction_id: TransactionId) -> None:
         if transaction_id.coordinator != self.node:
@@ -435,9 +431,9 @@ class CoordinatorCore:
             )
 
     def _is_lost(self, transaction_id: TransactionId) -> bool:
-        """Whether it was coordinated with another log: then that it is not known here does not say that it is aborted.
+        """Return whether the transaction belongs to another log, as after a disk replacement.
 
-        A participant has voted yes, the decision to commit was told to others, and the coordinator's disk was replaced.
+        That log may have had a commit decision, so presumed abort does not apply.
         """
         return transaction_id.log_id not in (0, self.log_id)
 
@@ -451,14 +447,14 @@ class CoordinatorCore:
             return transaction
         ended = self.ended.get(transaction_id)
         raise TransactionRefused(
-            f"the transaction {transaction_id} is not known" if ended is None else f"{transaction_id} is {ended.state}"
+            f"the transaction {transaction_id} is unknown" if ended is None else f"{transaction_id} is {ended.state}"
         )
 
     @staticmethod
     def _participant(transaction: Transaction, reference: AddressableReference) -> AddressableReference:
         name = as_text(reference)
         if name not in transaction.participants:
-            raise TransactionRefused(f"{name} takes no part in {transaction.id}")
+            raise TransactionRefused(f"{name} is not a participant of {transaction.id}")
         return name
 
     def __repr__(self) -> str:

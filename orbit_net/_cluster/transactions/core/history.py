@@ -1,4 +1,4 @@
-"""What a participant remembers of transactions that are over, so that a late duplicate is not taken for a new one."""
+"""A participant's bounded history of finished transactions, which detects delayed duplicates."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
 Name: TypeAlias = "tuple[AddressableReference, TransactionId]"
 
 _ABORTED: Final = 10_000
-"""Aborted transactions that are remembered. Forgetting one is harmless: a late Prepare ends in a question."""
-_LONGEST: Final = 1_000
-"""Characters of an actor's name and of a reason with which an abort is remembered: anybody may send as long ones."""
+"""Aborted transactions that are retained. Eviction is safe: a delayed Prepare is resolved by a status query."""
+_MAX_LENGTH: Final = 1_000
+"""Maximum characters of an actor key or abort reason to retain. Peers control their length."""
 _COORDINATORS: Final = 1_000
-"""Coordinators of which single transactions are remembered; of one that has been quiet for longer, how far it came."""
+"""Coordinators whose transactions are retained individually. For the least recently active, only a horizon is kept."""
 
 
 @set_module("orbit_net.transactions")
 class Standing(Enum):
-    """How a transaction stands with one actor. PAST is either end, too long ago to tell which."""
+    """A participant's state of one transaction. PAST means that it finished too long ago to know the outcome."""
 
-    __hash__ = object.__hash__  # that of Enum is a Python function, and tables are looked into all the time
+    __hash__ = object.__hash__  # Enum.__hash__ is a Python function, and this is a hot dict key
 
     UNKNOWN = "unknown"
     PREPARED = "prepared"
@@ -42,10 +42,10 @@ class Standing(Enum):
 
 
 class History:
-    """What was applied and what was aborted, by actor and transaction.
+    """The committed and aborted transactions of each actor.
 
-    Of each coordinator the newest ``remembered`` that were applied are known; what is older than these is past. Their
-    places are compared within one log of a coordinator.
+    The newest ``remembered`` commits of each coordinator are kept. Older ones are summarised by a horizon per decision
+    log: the highest transaction position that counts as PAST.
     """
 
     def __init__(self, remembered: int) -> None:
@@ -57,7 +57,7 @@ class History:
         self._index = ActorIndex()
 
     def recover(self, applied: Iterable[Name], horizons: Mapping[tuple[NodeId, int], int]) -> None:
-        """Begin with what a log holds."""
+        """Load the history from a recovered log."""
         self._horizons = dict(horizons)
         for name in applied:
             self._applied.setdefault(name[1].coordinator, OrderedDict())[name] = next(self._order)
@@ -75,7 +75,7 @@ class History:
         return tuple(Pruned(*log, horizon) for log, horizon in risen.items())
 
     def standing(self, name: Name) -> Standing:
-        """Return how it ended, or UNKNOWN."""
+        """Return the outcome of a transaction on an actor, or UNKNOWN."""
         transaction_id = name[1]
         coordinator = transaction_id.coordinator
         if name in self._applied.get(coordinator, ()):
@@ -86,51 +86,50 @@ class History:
         return Standing.PAST if transaction_id.place <= horizon else Standing.UNKNOWN
 
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
-        """Return the actors that a transaction is over for."""
+        """Return the actors on which a transaction has finished."""
         return self._index.find(transaction_id)
 
     def reason(self, name: Name) -> str:
-        """Return why it was aborted, for a person to read."""
-        return self._aborted.get(name, "it is older than what is remembered here")
+        """Return the human-readable reason for an abort."""
+        return self._aborted.get(name, "the transaction is older than this participant's history")
 
     def abort(self, name: Name, reason: str) -> None:
-        """Remember an abort, for a while."""
-        if len(getattr(name[0].key, "key", "")) > _LONGEST:
+        """Record an abort, evicting the oldest if necessary."""
+        if len(getattr(name[0].key, "key", "")) > _MAX_LENGTH:
             return
         if name not in self._aborted:
             self._index.add(name)
-        self._aborted[name] = reason[:_LONGEST]
+        self._aborted[name] = reason[:_MAX_LENGTH]
         if len(self._aborted) > _ABORTED:
             self._index.remove(self._aborted.popitem(last=False)[0])
 
     def apply(self, name: Name) -> tuple[Pruned, ...]:
-        """Remember a commit; return what is forgotten for it, to be written at any later time."""
+        """Record a commit, and return the records of any pruning. They may be written lazily."""
         coordinator = name[1].coordinator
         applied = self._applied.setdefault(coordinator, OrderedDict())
         applied[name] = next(self._order)
         self._index.add(name)
         if len(applied) > self._remembered:
             return tuple(self._prune(coordinator))
-        return tuple(self._forget_quietest()) if len(self._applied) > _COORDINATORS else ()
+        return tuple(self._evict_coordinator()) if len(self._applied) > _COORDINATORS else ()
 
-    def _forget_quietest(self) -> Iterator[Pruned]:
-        """Make all past of the coordinator that was applied nothing of for the longest time."""
+    def _evict_coordinator(self) -> Iterator[Pruned]:
+        """Prune the whole history of the least recently active coordinator."""
         coordinator = min(self._applied, key=lambda each: next(reversed(self._applied[each].values()), -1))
         while self._applied[coordinator]:
             yield from self._prune(coordinator)
         del self._applied[coordinator]
 
     def _prune(self, coordinator: NodeId) -> Iterator[Pruned]:
-        """Forget the older half of each log; from now on nothing so old is taken for new."""
+        """Raise the horizon of each of a coordinator's logs, discarding the older half of its commits."""
         applied = self._applied[coordinator]
         places: dict[int, list[int]] = {}
         for _, transaction_id in applied:
             places.setdefault(transaction_id.log_id, []).append(transaction_id.place)
-        # By the place of the transactions and not by the order in which they were applied: a horizon is one number, and
-        # what it cuts off must be told from what is new by that number alone.
+        # Order by transaction position, not by commit time, because a horizon is a single position.
         for log_id, some in places.items():
             log = (coordinator, log_id)
-            # One that had voted before the last pruning may be applied after it, and be older than what is past.
+            # A transaction prepared before the last pruning can commit after it, below the horizon.
             horizon = max(sorted(some)[len(some) // 2], self._horizons.get(log, 0))
             self._horizons[log] = horizon
             yield Pruned(coordinator, log_id, horizon)

@@ -1,4 +1,4 @@
-"""Who has an actor between its yes and the end of its transaction, and who waits for it."""
+"""Actor locks, held from a yes vote until the decision, with wait queues and deadlock prevention."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ if TYPE_CHECKING:
 
 
 class InDoubtQuota:
-    """Shares ``votes`` in doubt, and the ``size`` of their states, among coordinators: each may have what is free.
+    """Shares the limits on in-doubt ``votes`` and their state ``size`` fairly among coordinators.
 
-    So one that never decides takes up one half, two take up a third each, and there is always room for the next one
-    (Choudhury and Hahne, *Dynamic queue length thresholds for shared-memory packet switches*, 1998).
+    Each may use as much as is still free. So one that never decides takes half, two take a third each, and there is
+    always capacity for another (Choudhury and Hahne, *Dynamic queue length thresholds for shared-memory packet
+    switches*, 1998).
     """
 
     __slots__ = ("_free_size", "_free_votes", "_taken")
@@ -31,16 +32,16 @@ class InDoubtQuota:
         self._taken: dict[str, list[int]] = {}
 
     def is_spent(self, name: Name) -> bool:
-        """Whether there is no room for another vote of the coordinator of a transaction."""
+        """Return whether the transaction's coordinator has used up its share."""
         taken = self._taken.get(name[1].coordinator.key)
         return taken is not None and (taken[0] >= self._free_votes or taken[1] >= self._free_size)
 
     def take(self, name: Name, state: str | None, votes: int = 1) -> None:
-        """Count a vote, or, with ``votes`` of -1, count it no more.
+        """Count a vote, or with ``votes=-1`` release it.
 
-        It is never refused here: what was promised before a restart has to be kept.
+        This never rejects, because recovered votes must be honoured.
         """
-        # By the key alone, whose hash is known: nodes of two namespaces with one key share.
+        # Keyed by the node key alone, whose hash is cached. Nodes with the same key in two namespaces share a quota.
         key = name[1].coordinator.key
         taken = self._taken.setdefault(key, [0, 0])
         size = votes * (len(state or "") + len(getattr(name[0].key, "key", "")))
@@ -53,24 +54,24 @@ class InDoubtQuota:
 
     def __repr__(self) -> str:
         votes = sum(votes for votes, _ in self._taken.values())
-        return f"<DoubtBudget, {votes} votes of {len(self._taken)} coordinators>"
+        return f"<InDoubtQuota, {votes} votes of {len(self._taken)} coordinators>"
 
 
-_MOST_WAITING: Final = 10_000
-"""Claims that wait at a time for all actors together, each with its operations and for a second or so."""
+_MAX_WAITING: Final = 10_000
+"""Maximum lock requests waiting on all actors together."""
 _FIRST_GUESS: Final = 0.02
 _PATIENCE: Final = 4
-"""How many usual times a younger one waits: few are refused then who are in no circle."""
+"""Typical lock durations that a younger transaction waits for an older one. Few rejections are then needless."""
 _LONGER: Final = 0.1
 _SHORTER: Final = 0.5
-"""How much of the difference is learned: after bad times the usual is back sooner than it went."""
-_MOST: Final = 2
-"""How many usual times a lock can count: those of a circle must not make the next circle last longer."""
+"""Smoothing factors of the typical lock duration. It falls faster than it rises."""
+_MAX_SAMPLE: Final = 2
+"""Cap on one sample, in typical durations, so that a deadlock does not lengthen the next one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """What a transaction wants of an actor: with others if it only reads; it waits until ``until``."""
+    """A lock request on an actor. It is ``shared`` if it only reads, and expires at ``until``."""
 
     name: Name
     operations: tuple[TransactionOperation, ...]
@@ -79,39 +80,38 @@ class Claim:
 
     @property
     def attempts(self) -> int:
-        """How often its owner has tried before."""
+        """The number of earlier attempts at this transaction."""
         return self.name[1].previous_attempts
 
 
 class Place(Enum):
-    """What comes of a claim."""
+    """The result of a lock request."""
 
     FIRST = "the actor is free"
-    WAITING = "it waits for its turn"
+    WAITING = "the request is queued"
     REFUSED = "the queue is too long"
 
 
 class LockTable:
-    """Locks for whoever comes first, and an end for those who wait in a circle.
+    """Shared and exclusive actor locks that break distributed deadlocks by a delayed wait-die rule.
 
-    A holds x and wants y, B holds y and wants x, on two nodes that know nothing of each other. One of them is older,
-    and nobody waits for an older one for long: after :attr:`patience` the younger one is refused, and the other has
-    both. Who was refused comes again, is older then, and is older than everybody some day. Age is how often its owner
-    has tried; no clock says anything.
+    A younger transaction waits for an older one only for :attr:`patience` and is then rejected, which breaks any cycle
+    across nodes. Age is the number of previous attempts, not a clock, so a rejected transaction eventually becomes the
+    oldest.
 
-    *Wait-die* (Rosenkrantz, Stearns and Lewis, 1978) refuses the younger one at once. But circles are rare, and the one
-    that it would wait for is nearly always about to end: of 3.5 attempts one committed.
+    Plain wait-die (Rosenkrantz, Stearns and Lewis, 1978) rejects the younger one immediately. That wastes most
+    attempts, because cycles are rare and the holder is usually about to finish.
     """
 
     def __init__(self, config: ParticipantConfig) -> None:
         self._longest = config.max_waiting
         self._budget = InDoubtQuota(config.max_in_doubt, config.max_doubt_size)
-        self._usual = _FIRST_GUESS  # seconds that an actor is locked
+        self._usual = _FIRST_GUESS  # typical lock duration in seconds
         self._holders: dict[AddressableReference, dict[TransactionId, bool]] = {}
         self._queues: dict[AddressableReference, list[Claim]] = {}
         self._waiting: OrderedDict[Name, Claim] = OrderedDict()
         self._since: OrderedDict[AddressableReference, float] = OrderedDict()
-        """Where a younger one may be waiting for an older one, and since when, in that order."""
+        """The actors with waiters, and since when the current holder has blocked them, oldest first."""
 
     @property
     def patience(self) -> float:
@@ -119,14 +119,14 @@ class LockTable:
         return _PATIENCE * self._usual
 
     def hold(self, name: Name, state: str | None) -> None:
-        """Lock an actor, which has ``state`` if the transaction commits; None is for one that only reads."""
+        """Lock an actor. ``state`` is its state after a commit, or None for a shared lock."""
         self._holders.setdefault(name[0], {})[name[1]] = state is None
         self._budget.take(name, state)
 
     def release(self, name: Name, state: str | None, held: float) -> None:
-        """Unlock an actor that was locked for ``held`` seconds. :meth:`pop` says who is next."""
+        """Unlock an actor after ``held`` seconds. :meth:`pop` returns the next waiter."""
         self._budget.take(name, state, -1)
-        difference = min(held, _MOST * self._usual) - self._usual
+        difference = min(held, _MAX_SAMPLE * self._usual) - self._usual
         self._usual += difference * (_LONGER if difference > 0 else _SHORTER)
         holders = self._holders[name[0]]
         del holders[name[1]]
@@ -134,24 +134,24 @@ class LockTable:
             del self._holders[name[0]]
 
     def holder(self, actor: AddressableReference) -> TransactionId | None:
-        """Return one of those that have an actor."""
+        """Return one of the transactions that hold the actor's lock, or None."""
         return next(iter(self._holders.get(actor, ())), None)
 
     def is_spent(self, name: Name) -> bool:
-        """Whether the coordinator of a transaction leaves too much undecided for another vote."""
+        """Return whether the transaction's coordinator has used up its in-doubt quota."""
         return self._budget.is_spent(name)
 
     def waits(self, name: Name) -> bool:
-        """Whether a claim waits."""
+        """Return whether a lock request is queued."""
         return name in self._waiting
 
     def claim(self, claim: Claim, now: float) -> Place:
-        """Find a place for a claim, behind those that were tried as often; one that is FIRST has to :meth:`hold`."""
+        """Request a lock, queueing by number of attempts. On FIRST, the caller must call :meth:`hold`."""
         actor = claim.name[0]
         queue = self._queues.get(actor, [])
         if not queue and self._fits(claim):
             return Place.FIRST
-        if len(queue) >= self._longest or len(self._waiting) >= _MOST_WAITING:
+        if len(queue) >= self._longest or len(self._waiting) >= _MAX_WAITING:
             return Place.REFUSED
         place = len(queue)
         while place and queue[place - 1].attempts < claim.attempts:
@@ -167,7 +167,7 @@ class LockTable:
         return not holders or (claim.shared and all(holders.values()))
 
     def pop(self, actor: AddressableReference, now: float) -> Claim | None:
-        """Return the claim whose turn it is, if there is one; it waits no more."""
+        """Dequeue and return the next request that can be granted, or None."""
         queue = self._queues.get(actor)
         if not queue or not self._fits(queue[0]):
             return None
@@ -177,7 +177,7 @@ class LockTable:
         return self.withdraw(queue[0].name)
 
     def withdraw(self, name: Name) -> Claim | None:
-        """Let a claim wait no more, and return it; None if it did not."""
+        """Dequeue and return a request, or return None if it is not queued."""
         claim = self._waiting.pop(name, None)
         if claim is not None:
             queue = self._queues[name[0]]
@@ -188,21 +188,21 @@ class LockTable:
         return claim
 
     def due(self) -> float | None:
-        """Return when :meth:`late` has something to say, or None while nobody waits."""
+        """Return when :meth:`late` must next be called, or None if no request is queued."""
         if not self._waiting:
             return None
-        late = next(iter(self._waiting.values())).until  # all wait equally long
+        late = next(iter(self._waiting.values())).until  # all have the same timeout, so the first expires first
         return min(late, next(iter(self._since.values())) + self.patience) if self._since else late
 
     def late(self, now: float) -> list[Name]:
-        """Return those who have waited long enough; they wait no more."""
+        """Dequeue and return the requests that have timed out or lost to an older transaction."""
         late = list(takewhile(lambda name: self._waiting[name].until <= now, self._waiting))
         while self._since and next(iter(self._since.values())) + self.patience <= now:
             late += self._younger(self._since.popitem(last=False)[0])
         return [name for name in late if self.withdraw(name)]
 
     def _younger(self, actor: AddressableReference) -> list[Name]:
-        """Return those who wait for an older one."""
+        """Return the requests that are waiting for an older transaction."""
         oldest = min((holder.rank for holder in self._holders.get(actor, ())), default=None)
         return [claim.name for claim in self._queues[actor] if oldest is not None and oldest < claim.name[1].rank]
 

@@ -1,4 +1,4 @@
-"""What coordinators and participants say to each other."""
+"""The messages of two-phase commit, between coordinators and participants."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 
-_MOST_SECONDS: Final = (1 << 63) / 1_000
+_MAX_SECONDS: Final = (1 << 63) / 1_000
 
 
 @set_module("orbit_net.transactions")
 class VoteKind(IntEnum):
-    """What a participant can say to a Prepare; the numbers are those of the wire."""
+    """A participant's possible responses to Prepare. The values match the protobuf enum."""
 
     YES = 0
     NO = 1
@@ -32,7 +32,7 @@ class VoteKind(IntEnum):
 
 @set_module("orbit_net.transactions")
 class StateKind(IntEnum):
-    """How a transaction stands; the numbers are those of the wire."""
+    """The possible states of a transaction. The values match the protobuf enum."""
 
     PREPARING = 0
     PREPARED = 1
@@ -46,19 +46,19 @@ class StateKind(IntEnum):
 
     @property
     def commits(self) -> bool:
-        """Whether the decision is to commit. FAILED and UNKNOWN say neither."""
+        """Whether the decision is to commit. False for FAILED and UNKNOWN."""
         return self in (StateKind.COMMITTING, StateKind.COMMITTED)
 
     @property
     def aborts(self) -> bool:
-        """Whether the decision is to abort. FAILED and UNKNOWN say neither."""
+        """Whether the decision is to abort. False for FAILED and UNKNOWN."""
         return self in (StateKind.ABORTING, StateKind.ABORTED, StateKind.TIMED_OUT)
 
 
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionState:
-    """How a transaction stands; ``details`` is for a person to read."""
+    """The state of a transaction, with optional human-readable ``details``."""
 
     kind: StateKind
     details: str | None = None
@@ -70,9 +70,9 @@ class TransactionState:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionVote:
-    """A vote, and why. UNCERTAIN asks to be asked again. After a ``retryable`` no another attempt may succeed.
+    """A participant's vote and its reason. UNCERTAIN requests that the Prepare be sent again.
 
-    ``state`` is that of the actor, as JSON, if it was to be read.
+    After a ``retryable`` no, another attempt may succeed. ``state`` is the actor's state as JSON, if it was read.
     """
 
     kind: VoteKind
@@ -82,12 +82,12 @@ class TransactionVote:
 
     @classmethod
     def yes(cls, state: str | None = None) -> Self:
-        """Whatever happens, this participant can commit."""
+        """Return a yes vote, which guarantees that the participant can commit."""
         return cls(VoteKind.YES, state=state)
 
     @classmethod
     def no(cls, reason: str, *, retryable: bool = False) -> Self:
-        """This participant cannot commit, and has kept nothing of the transaction."""
+        """Return a no vote: the participant cannot commit and has discarded the transaction."""
         return cls(VoteKind.NO, reason, retryable)
 
     def __str__(self) -> str:
@@ -98,11 +98,19 @@ class TransactionVote:
 @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
 @dataclass(frozen=True, slots=True)
 class TransactionOperation:
-    """One thing that one actor is to do, and what would make up for it.
+    """One operation of a transaction, on one actor.
 
-    ``operation_data`` is in the words of the actor's type, and so is ``compensation_data``, of which None is none. Both
-    are JSON values; they are copied as JSON has them, so a tuple becomes a list. Raises :class:`ConfigurationError` for
-    what JSON has no form for.
+    The data is copied through JSON, so a tuple becomes a list.
+
+    Args:
+        operation_id: An ID that is unique within the transaction.
+        target_actor: The participant.
+        operation_type: The name of the operation, as the actor's type defines it.
+        operation_data: Its argument, a JSON value.
+        compensation_data: A JSON description of how to undo it after a commit; see :meth:`compensating`.
+
+    Raises:
+        ConfigurationError: A name is empty, or the data is not JSON-serialisable.
     """
 
     operation_id: str
@@ -133,7 +141,7 @@ class TransactionOperation:
         operation_data: str,
         compensation_data: str | None = None,
     ) -> Self:
-        """Return an operation of which the data are JSON already. Raises :class:`ValueError` where they are none."""
+        """Create an operation from data that is already JSON text. Raises :class:`ValueError` for invalid JSON."""
         operation = cls.__new__(cls)
         fields = ("operation_id", operation_id), ("target_actor", target_actor), ("operation_type", operation_type)
         for name, value in fields:
@@ -146,35 +154,35 @@ class TransactionOperation:
         for name in ("operation_id", "operation_type"):
             value = getattr(self, name)
             if not isinstance(value, str) or not value:
-                raise ConfigurationError(f"TransactionOperation.{name} is {value!r}; it must be text that is not empty")
+                raise ConfigurationError(f"TransactionOperation.{name} is {value!r}; it must be a non-empty string")
         if not isinstance(self.target_actor, AddressableReference):
             raise ConfigurationError(
-                f"TransactionOperation.target_actor is {self.target_actor!r}; it must name an actor"
+                f"TransactionOperation.target_actor is {self.target_actor!r}; it must be an AddressableReference"
             )
 
     def _read(self, data: str, undo: str | None) -> None:
-        """Have the data as the participants read them: a tuple is a list, and nobody else can change them."""
+        """Store the JSON text and its parsed form, which is a private copy equal to what participants see."""
         object.__setattr__(self, "data_text", data)
         object.__setattr__(self, "operation_data", read_json(data))
         object.__setattr__(self, "compensation_text", undo)
         object.__setattr__(self, "compensation_data", None if undo is None else read_json(undo))
 
     def compensating(self, operation_id: str) -> TransactionOperation:
-        """Return the operation that makes up for this one once it is committed, for a transaction of its own.
+        """Return the operation that undoes this one after its commit, for use in a new transaction.
 
-        Its type is the ``action`` of the compensation, its data the rest. Raises :class:`ConfigurationError` where
-        there is no such compensation.
+        Its type is the ``action`` key of ``compensation_data``, and its data is the remaining keys. Raises
+        :class:`ConfigurationError` if there is no ``action``.
         """
         given = self.compensation_data
         if not isinstance(given, dict) or not isinstance(given.get("action"), str):
-            text = f"the operation {self.operation_id!r} has no compensation with an action, but {given!r}"
+            text = f"the compensation of operation {self.operation_id!r} has no action: {given!r}"
             raise ConfigurationError(text)
         data = {name: value for name, value in given.items() if name != "action"}
         return TransactionOperation(operation_id, self.target_actor, given["action"], data)
 
 
 def json_of(field: str, value: Any) -> str:
-    """Return compact JSON. Raises :class:`ConfigurationError`, naming ``field``, for what JSON has no form for."""
+    """Return compact JSON. Raises :class:`ConfigurationError`, naming ``field``, if the value is not serialisable."""
     try:
         return write_json(value)
     except (TypeError, ValueError) as error:
@@ -184,9 +192,9 @@ def json_of(field: str, value: Any) -> str:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Coordinator to participants: get ready for your operations and vote within ``timeout`` seconds.
+    """The coordinator's request that participants prepare their operations and vote within ``timeout`` seconds.
 
-    One message may hold the operations of several participants; each takes those that name it, in their order.
+    It may hold the operations of several participants. Each takes its own, in order.
     """
 
     transaction_id: TransactionId
@@ -196,21 +204,21 @@ class Prepare:
     def __post_init__(self) -> None:
         object.__setattr__(self, "operations", tuple(self.operations))
         settle(self, "timeout", zero=True)
-        if self.timeout >= _MOST_SECONDS:
-            raise invalid_argument("Prepare.timeout", self.timeout, f"below {_MOST_SECONDS:g} seconds")
+        if self.timeout >= _MAX_SECONDS:
+            raise invalid_argument("Prepare.timeout", self.timeout, f"below {_MAX_SECONDS:g} seconds")
 
     def operations_of(self, targets: Iterable[AddressableReference]) -> tuple[TransactionOperation, ...]:
-        """Return the operations of some participants, in their order."""
+        """Return the operations of the given participants, in order."""
         wanted = {as_text(target) for target in targets}
         return tuple(operation for operation in self.operations if as_text(operation.target_actor) in wanted)
 
     def narrowed(self, targets: Iterable[AddressableReference]) -> Prepare:
-        """Return the same for some participants, with their operations only."""
+        """Return a Prepare with only the operations of the given participants."""
         kept = self.operations_of(targets)
         return self if len(kept) == len(self.operations) else Prepare(self.transaction_id, kept, self.timeout)
 
     def for_each(self, targets: Sequence[AddressableReference]) -> list[Prepare]:
-        """Return the same for each of some participants by itself, with its operations only; all in one pass."""
+        """Return one Prepare per participant, each with only that participant's operations."""
         if len(targets) == 1:
             return [self.narrowed(targets)]
         own: dict[AddressableReference, list[TransactionOperation]] = {}
@@ -222,7 +230,7 @@ class Prepare:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """Participant to coordinator: how it votes."""
+    """A participant's response to :class:`Prepare`."""
 
     transaction_id: TransactionId
     participant: AddressableReference
@@ -232,7 +240,7 @@ class Vote:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Coordinator to participants: make it so."""
+    """The coordinator's decision to commit a transaction."""
 
     transaction_id: TransactionId
 
@@ -240,7 +248,7 @@ class Commit:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Abort:
-    """Coordinator to participants: undo it, and why."""
+    """The coordinator's decision to abort a transaction, with its reason."""
 
     transaction_id: TransactionId
     reason: str = ""
@@ -249,7 +257,7 @@ class Abort:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Acknowledge:
-    """Participant to coordinator: the decision is carried out, for good; or it cannot be, and why."""
+    """A participant's confirmation that it has executed a decision, or its reason why it never can."""
 
     transaction_id: TransactionId
     participant: AddressableReference
@@ -260,7 +268,7 @@ class Acknowledge:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class QueryStatus:
-    """Either to either: how does it stand?"""
+    """A request for the state of a transaction. A coordinator or a participant may send it."""
 
     transaction_id: TransactionId
 
@@ -268,7 +276,7 @@ class QueryStatus:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class StatusResponse:
-    """The answer to a query."""
+    """The response to :class:`QueryStatus`."""
 
     transaction_id: TransactionId
     state: TransactionState
@@ -277,7 +285,7 @@ class StatusResponse:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Coordinator to participant: what is your state? It is not locked by this."""
+    """The coordinator's request for an actor's committed state. It takes no lock."""
 
     transaction_id: TransactionId
 
@@ -285,7 +293,7 @@ class Read:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class ActorState:
-    """The answer to a Read: the state after what is committed, as JSON."""
+    """The response to :class:`Read`: the actor's committed state as JSON."""
 
     transaction_id: TransactionId
     state: str
@@ -294,4 +302,4 @@ class ActorState:
 TransactionMessage: TypeAlias = (
     Prepare | Vote | Commit | Abort | Acknowledge | QueryStatus | StatusResponse | Read | ActorState
 )
-"""One step of two-phase commit."""
+"""Any message of two-phase commit."""

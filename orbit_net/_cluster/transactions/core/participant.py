@@ -1,9 +1,9 @@
-"""The participants of two-phase commit on one node: messages and time in, records and messages out.
+"""The two-phase commit participants of a node as a sans-IO state machine: messages and time in, records and messages
+out.
 
-No I/O, no clock, no chance. *Theory of operation*: a yes is a record before it is said, with the state that the actor
-has if the transaction commits; from then on the actor is locked and the transaction in doubt until its coordinator says
-how it ends, and who hears nothing asks. What was applied is remembered, so that a late duplicate is not taken for a new
-transaction; of each coordinator only the newest are, and whatever is older than the oldest of these is refused.
+A yes vote is logged, with the actor's state after a commit, before it is sent. The actor is then locked and the
+transaction in doubt until the decision arrives; without one, the participant queries the coordinator. A bounded history
+of commits detects delayed duplicates, and transactions older than that history are rejected.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ ParticipantStep: TypeAlias = Step[VoteRecord]
 
 
 class _Order(Enum):
-    """What a coordinator can ask for."""
+    """The coordinator's possible requests."""
 
     PREPARE = "prepare"
     COMMIT = "commit"
@@ -65,16 +65,16 @@ class _Order(Enum):
 
 
 class _Move(Enum):
-    """What a participant does about it."""
+    """The participant's possible reactions to a request."""
 
-    DECIDE = "see whether the operations can be done, and vote"
+    DECIDE = "try the operations and vote"
     SAY_YES = "repeat the yes"
-    SAY_NO = "it is over: say no"
-    APPLY = "make it so"
-    UNDO = "drop what was voted for"
-    NOTE = "remember that it is aborted, for its Prepare may still come"
-    ACKNOWLEDGE = "it is done already"
-    REFUSE = "this cannot be"
+    SAY_NO = "vote no: the transaction has finished"
+    APPLY = "commit"
+    UNDO = "discard the prepared state"
+    NOTE = "record the abort, since the Prepare may still arrive"
+    ACKNOWLEDGE = "acknowledge a duplicate"
+    REFUSE = "reject a request that contradicts the state"
 
 
 _MOVES: Final[Mapping[tuple[Standing, _Order], _Move]] = {
@@ -103,7 +103,7 @@ _STATES: Final[Mapping[Standing, StateKind]] = {
 
 
 class _Doubt:
-    """A transaction that some actors here have voted yes for, and when its coordinator is asked next."""
+    """An in-doubt transaction: its local actors, and when to query its coordinator next."""
 
     __slots__ = ("actors", "ask", "delay", "id", "since")
 
@@ -117,11 +117,15 @@ class _Doubt:
 
 @set_module("orbit_net.transactions")
 class ParticipantCore:
-    """All actors of one node that take part; ``now`` is any clock in seconds that does not go back.
+    """The state machine for all transaction participants of one node. ``now`` is a monotonic time in seconds.
 
-    ``behaviours`` by the type of actor; it may grow. What a method returns is to be done as :class:`Step` says: the
-    answer to the coordinator is among its messages. Names of actors are in text form everywhere. ``failed`` is told of
-    an actor what its behaviour raises beside refusals, which is a no; it raises what is not for the transaction.
+    Methods return a :class:`Step`, whose messages include the response to the coordinator. Actor keys are in text form.
+
+    Args:
+        node: This node's ID.
+        config: Timeouts and limits.
+        behaviours: The logic of each actor type. Entries may be added later.
+        failed: Called with an unexpected exception of a behaviour, which counts as a no vote. It may re-raise.
     """
 
     # Deprecated names.
@@ -149,7 +153,7 @@ class ParticipantCore:
         """Raises :class:`TransactionRefused` if the node may not vote for an actor now."""
 
     def recover(self, stored: Stored, now: float) -> ParticipantStep:
-        """Begin with what the log holds; whoever is in doubt asks at once."""
+        """Load a recovered log, and query the coordinators of its in-doubt transactions immediately."""
         self._states = dict(stored.states)
         self._history.recover(stored.applied, stored.horizons)
         for vote in stored.votes:
@@ -167,25 +171,25 @@ class ParticipantCore:
         kept = (Kept(*each) for each in stored.states.items())
         return Step(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
 
-    # --- what is known ---------------------------------------------------------------------------
+    # --- queries ---------------------------------------------------------------------------------
 
     def state(self, actor: AddressableReference) -> Any:
-        """Return the state of an actor after what is committed, as a value of the caller's own."""
+        """Return a copy of an actor's committed state."""
         return read_json(self.text(actor))
 
     def text(self, actor: AddressableReference) -> str:
-        """Return the same as JSON."""
+        """Return an actor's committed state as JSON text."""
         actor = as_text(actor)
         text = self._states.get(actor)
         return json_of("the state", self._behaviour(actor).initial(actor)) if text is None else text
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> Standing:
-        """Return how a transaction stands with an actor."""
+        """Return an actor's state of a transaction."""
         name = (actor, transaction_id)
         return Standing.PREPARED if name in self._votes else self._history.standing(name)
 
     def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
-        """Return the same for others, or None where nothing is known; to be told as a message of :attr:`Step.after`."""
+        """Return an actor's state of a transaction, or None. Pass it on only once earlier records are durable."""
         kind = _STATES.get(self.standing(as_text(actor), transaction_id))
         return None if kind is None else TransactionState(kind)
 
@@ -196,20 +200,20 @@ class ParticipantCore:
 
     @property
     def in_doubt(self) -> int:
-        """How many transactions wait for their coordinator."""
+        """The number of transactions that wait for their coordinator's decision."""
         return len(self._doubts)
 
     @property
     def doubtful(self) -> list[TransactionId]:
-        """Those transactions."""
+        """The IDs of the in-doubt transactions."""
         return list(self._doubts)
 
     def is_left_alone(self, transaction_id: TransactionId) -> bool:
-        """Whether it is in doubt, and its coordinator was asked so often that it is asked as seldom as can be."""
+        """Return whether a transaction has been in doubt so long that its query backoff has reached ``ask_max``."""
         doubt = self._doubts.get(transaction_id)
         return doubt is not None and doubt.delay >= self.config.ask_max
 
-    # --- orders ----------------------------------------------------------------------------------
+    # --- requests --------------------------------------------------------------------------------
 
     def prepare(
         self,
@@ -218,7 +222,7 @@ class ParticipantCore:
         operations: Sequence[TransactionOperation],
         now: float,
     ) -> ParticipantStep:
-        """Vote on the operations, all of them for ``actor``: now, or in a later step if the actor is locked."""
+        """Vote on one actor's operations: in the returned step, or in a later one if the actor is locked."""
         actor = as_text(actor)
         name = (actor, transaction_id)
         match _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]:
@@ -230,30 +234,30 @@ class ParticipantCore:
                 return Step(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
 
     def commit(self, actor: AddressableReference, transaction_id: TransactionId, now: float) -> ParticipantStep:
-        """Apply what was voted for."""
+        """Commit a prepared transaction on one actor."""
         return self._obey((as_text(actor), transaction_id), _Order.COMMIT, "", now)
 
     def abort(
         self, actor: AddressableReference, transaction_id: TransactionId, reason: str, now: float
     ) -> ParticipantStep:
-        """Drop what was voted for."""
+        """Abort a transaction on one actor."""
         return self._obey((as_text(actor), transaction_id), _Order.ABORT, reason or "aborted", now)
 
     def on_status(self, transaction_id: TransactionId, state: TransactionState, now: float) -> ParticipantStep:
-        """Take the coordinator's answer to a question; one that decides nothing leaves all as it is."""
-        # Asked twice, it is told twice: the second answer finds no doubt. "Still preparing" leaves it, to ask again.
+        """Process the coordinator's response to a status query. An undecided state changes nothing."""
+        # Ignore a duplicate response. After "still preparing", the query is repeated later.
         doubt = self._doubts.get(transaction_id)
         if doubt is None or not (state.kind.commits or state.kind.aborts):
             return Step()
         order = _Order.COMMIT if state.kind.commits else _Order.ABORT
-        reason = state.details or "its coordinator says so"
+        reason = state.details or "aborted by its coordinator"
         step: ParticipantStep = Step()
         for actor in list(doubt.actors):
             step = step.then(self._obey((actor, transaction_id), order, reason, now))
         return step
 
     def _obey(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantStep:
-        """Carry out a decision, and let those vote who have waited for the actor."""
+        """Execute a decision, then let the transactions that waited for the actor vote."""
         return self._hand_over(name[0], self._carry_out(name, order, reason, now), now)
 
     def _hand_over(self, actor: AddressableReference, step: ParticipantStep, now: float) -> ParticipantStep:
@@ -267,8 +271,7 @@ class ParticipantCore:
             case _Move.APPLY:
                 return self._apply(name, now)
             case _Move.UNDO:
-                # Nothing waits for this record: without it the vote stands again after a crash, and the coordinator,
-                # who does not know the transaction any more, answers the question with the same abort.
+                # The record is lazy: if a crash loses it, the vote is in doubt again, and presumed abort resolves it.
                 self._release(name, now)
                 self._history.abort(name, reason)
                 return Step(now=(_acknowledgement(name),), lazy=(Undone(*name),))
@@ -280,14 +283,14 @@ class ParticipantCore:
             case _Move.ACKNOWLEDGE:
                 return Step(after=(_acknowledgement(name),))
             case _:
-                error = f"{name[0]} cannot {order.value} {name[1]}: to it that is {standing.value}"
+                error = f"{name[0]} cannot {order.value} {name[1]}: its local state is {standing.value}"
                 return Step(after=(_acknowledgement(name, error),))
 
-    # --- moves -----------------------------------------------------------------------------------
+    # --- voting and committing -------------------------------------------------------------------
 
     def _decide(self, name: Name, operations: Sequence[TransactionOperation], now: float) -> ParticipantStep:
         if self._locks.waits(name):
-            return Step()  # asked twice: it votes once, when it is its turn
+            return Step()  # a duplicate of a Prepare that is waiting for the lock
         claim = Claim(
             name, tuple(operations), shared=all(map(is_read, operations)), until=now + self.config.lock_timeout
         )
@@ -304,26 +307,26 @@ class ParticipantCore:
         return Step(after=(_vote(name, TransactionVote.no(reason, retryable=retryable)),))
 
     def _vote_on(self, claim: Claim, now: float) -> ParticipantStep:
-        """Vote for a transaction that may have the actor."""
+        """Vote on a transaction that has been granted the lock."""
         name = actor, transaction_id = claim.name
-        if self._locks.is_spent(name):  # asked now and not when it came: it may have waited since
-            return self._refuse(name, f"{transaction_id.coordinator} leaves too much undecided here", retryable=True)
+        if self._locks.is_spent(name):  # checked now, not on arrival: it may have waited since
+            return self._refuse(name, f"{transaction_id.coordinator} has too many in-doubt votes", retryable=True)
         try:
             if self._admit is not None:
                 self._admit(actor, transaction_id)
             state = self._try(actor, claim.operations)
         except TransactionRefused as error:
             return self._refuse(name, str(error), retryable=error.retryable)
-        # Locked before the record is durable, for the next Prepare may come meanwhile; nobody hears of the yes before.
+        # Lock before the record is durable, since another Prepare may arrive meanwhile. The vote is sent only after it.
         self._hold(name, state, now, now + self.config.ask_initial)
         return Step(records=(Voted(actor, transaction_id, state),), after=(self._yes(name, claim.operations),))
 
     def _yes(self, name: Name, operations: Sequence[TransactionOperation]) -> Outgoing:
-        """Return the vote, with the state if that is read: it stays as it is until the end of the transaction."""
+        """Return a yes vote, with the actor's state if that was requested. The lock keeps the state unchanged."""
         return _vote(name, TransactionVote.yes(self.text(name[0]) if asks_for_state(operations) else None))
 
     def _try(self, actor: AddressableReference, operations: Sequence[TransactionOperation]) -> str | None:
-        """Return the state after the operations, None if they only read. Raises :class:`TransactionRefused`."""
+        """Return the state after the operations, or None if they only read. Raises :class:`TransactionRefused`."""
         if not operations:
             raise TransactionRefused(f"there is no operation for {actor}")
         behaviour = self._behaviour(actor)
@@ -341,14 +344,14 @@ class ParticipantCore:
             raise
         except BaseException as error:
             self._failed(actor, error)
-            # Other texts may be private, or have the state in them: they are for the log of this node.
+            # Other exception messages may contain private data, so they stay in the local log.
             reason = f": {error}" if isinstance(error, InvocationFailed) else ""
             raise TransactionRefused(f"{actor} failed{reason}") from error
 
     def _behaviour(self, actor: AddressableReference) -> Behaviour:
         behaviour = self.behaviours.get(actor.addressable_type)
         if behaviour is None:
-            raise TransactionRefused(f"no actor of the type {actor.addressable_type!r} takes part here")
+            raise TransactionRefused(f"the actor type {actor.addressable_type!r} is not registered as a participant")
         return behaviour
 
     def _apply(self, name: Name, now: float) -> ParticipantStep:
@@ -359,10 +362,10 @@ class ParticipantCore:
         lazy = self._history.apply(name)
         return Step(records=(Applied(actor, transaction_id),), after=(_acknowledgement(name),), lazy=lazy)
 
-    # --- doubt -----------------------------------------------------------------------------------
+    # --- in-doubt transactions -------------------------------------------------------------------
 
     def _hold(self, name: Name, state: str | None, now: float, ask: float) -> None:
-        """Lock the actor until the coordinator says how it ends."""
+        """Lock the actor until the decision arrives."""
         actor, transaction_id = name
         self._votes[name] = state
         self._locks.hold(name, state)
@@ -374,7 +377,7 @@ class ParticipantCore:
         doubt.actors[actor] = None
 
     def _release(self, name: Name, now: float) -> str | None:
-        """Unlock the actor, and return the state that was voted for."""
+        """Unlock the actor and return its prepared state."""
         actor, transaction_id = name
         state = self._votes.pop(name)
         doubt = self._doubts[transaction_id]
@@ -385,7 +388,7 @@ class ParticipantCore:
         return state
 
     def due(self) -> float | None:
-        """Return when :meth:`tick` has something to do, or None while there is nothing."""
+        """Return when :meth:`tick` must next be called, or None."""
         timers = self._timers
         while timers and not timers[0][2].actors:
             heapq.heappop(timers)
@@ -395,7 +398,7 @@ class ParticipantCore:
         return min(ask, late)
 
     def tick(self, now: float) -> ParticipantStep:
-        """Let time pass: ask the coordinators of what is in doubt, and refuse those who have waited too long."""
+        """Reject the lock requests that have timed out, and query the coordinators of in-doubt transactions."""
         step: ParticipantStep = Step()
         for name in self._locks.late(now):
             reason = f"{name[0]} is locked by {self._locks.holder(name[0])}"
@@ -414,7 +417,7 @@ class ParticipantCore:
 
 
 def _only_exceptions(actor: AddressableReference, error: BaseException) -> None:
-    """Let an exception be a no, and nothing else."""
+    """Re-raise anything that is not an :class:`Exception`."""
     if not isinstance(error, Exception):
         raise error
 

@@ -1,4 +1,4 @@
-"""Operations that read: they take part in a transaction as others do."""
+"""Read operations, which lock and validate an actor's state within a transaction."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ if TYPE_CHECKING:
 
 
 READ: Final = "orbit.read"
-"""The type of an operation that reads. Its data is None to have the state with the vote, or what the state must be."""
+"""The type of a read operation. Its data is None to return the state with the vote, or a digest to validate."""
 
 
 def reading(operation_id: str, actor: AddressableReference, text: str | None = None) -> TransactionOperation:
-    """Return an operation that reads the state, or wants it to be still ``text``, which was read before."""
+    """Return an operation that reads the state, or that checks that it still equals ``text``."""
     return TransactionOperation(operation_id, actor, READ, None if text is None else _digest(text))
 
 
 def is_read(operation: TransactionOperation) -> bool:
-    """Whether an operation changes nothing."""
+    """Return whether an operation only reads."""
     return operation.operation_type == READ
 
 
 def asks_for_state(operations: Iterable[TransactionOperation]) -> bool:
-    """Whether the vote is to have the state."""
+    """Return whether the vote must include the actor's state."""
     return any(is_read(operation) and operation.operation_data is None for operation in operations)
 
 
 def check_unchanged(actor: AddressableReference, text: str, operations: Iterable[TransactionOperation]) -> None:
-    """Raise :class:`TransactionRefused`, to be tried again, if an operation has read another state than ``text``."""
+    """Raise a retryable :class:`TransactionRefused` if an operation expects a state other than ``text``."""
     for operation in operations:
         if is_read(operation) and operation.operation_data not in (None, _digest(text)):
             error = TransactionRefused(f"{actor} has changed since it was read")

@@ -1,4 +1,4 @@
-"""What must survive a crash: the records of coordinators and of participants."""
+"""The log records of transaction coordinators and participants."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """Coordinator: the transaction commits, and these have to be told. There is no record of one that aborts."""
+    """A coordinator's commit decision, with the participants to notify. Aborts are not logged."""
 
     transaction_id: TransactionId
     participants: tuple[AddressableReference, ...]
@@ -25,14 +25,14 @@ class Decided:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """Coordinator: all have committed; the log can forget the transaction."""
+    """A coordinator's record that all participants have committed, so the decision can be discarded."""
 
     transaction_id: TransactionId
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """Coordinator: some have committed, and others say that they never will. Kept for a person to look at."""
+    """A coordinator's record of a heuristic failure: some participants never will commit. Kept for an operator."""
 
     transaction_id: TransactionId
     reason: str
@@ -40,7 +40,7 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """Coordinator: the log is opened for the ``times``-th time."""
+    """A coordinator's record of how many times its log has been opened."""
 
     times: int
 
@@ -50,7 +50,7 @@ DecisionRecord: TypeAlias = Decided | Finished | Failed | Opened
 
 @dataclass(frozen=True, slots=True)
 class Voted:
-    """Participant: it has voted yes; ``state`` is what the actor has if it commits, None if it only reads."""
+    """A participant's yes vote. ``state`` is the actor's state after a commit, or None for a read."""
 
     actor: AddressableReference
     transaction_id: TransactionId
@@ -59,7 +59,7 @@ class Voted:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """Participant: the transaction is committed here, and its state is the actor's."""
+    """A participant's record of a commit: the prepared state becomes the actor's state."""
 
     actor: AddressableReference
     transaction_id: TransactionId
@@ -67,7 +67,7 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class Undone:
-    """Participant: the transaction is aborted here; what was voted for is dropped."""
+    """A participant's record of an abort: the prepared state is discarded."""
 
     actor: AddressableReference
     transaction_id: TransactionId
@@ -75,7 +75,7 @@ class Undone:
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """Participant: what a log of ``coordinator`` had applied up to a place is forgotten; nothing before is new."""
+    """A participant's record that it has pruned the history of a coordinator's log up to ``horizon``."""
 
     coordinator: NodeId
     log_id: int
@@ -87,7 +87,7 @@ VoteRecord: TypeAlias = Voted | Applied | Undone | Pruned
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """Participant, in a checkpoint: the state of an actor."""
+    """A participant's checkpoint record of an actor's state."""
 
     actor: AddressableReference
     state: Any
@@ -95,7 +95,7 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """Participant, in a checkpoint: the transaction is applied here."""
+    """A participant's checkpoint record of a committed transaction."""
 
     actor: AddressableReference
     transaction_id: TransactionId
@@ -107,9 +107,9 @@ KeptRecord: TypeAlias = VoteRecord | Kept | Known
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class StoredDecisions:
-    """What a log holds: the decisions that are not finished.
+    """The contents of a decision log: its unfinished and failed commit decisions.
 
-    ``log_id`` is random, and another for every log; ``opened`` how often it was opened, this time included.
+    ``log_id`` is the log's random ID, and ``opened`` counts its openings, including this one.
     """
 
     log_id: int
@@ -142,9 +142,9 @@ def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> St
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class Stored:
-    """What a log holds: states as JSON, votes without an end, what was applied, and what is too old to be new.
+    """The contents of a vote log: actor states as JSON, in-doubt votes, and the history of commits.
 
-    ``horizons`` are by coordinator and log of the coordinator.
+    ``horizons`` has the highest pruned transaction position, by coordinator and decision log ID.
     """
 
     states: Mapping[AddressableReference, str] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""What a core says is to be done: one value, for coordinators and participants alike."""
+"""The output of the coordinator and participant cores: records to persist and messages to send, in order."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ Record = TypeVar("Record")
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """A message for some actors, or, without ``targets``, for the coordinator on ``node``.
+    """A message to the actors ``targets``, or without them to the coordinator on ``node``.
 
-    ``node`` beside targets is where these actors are, because they have just spoken from there.
+    With ``targets``, ``node`` is their known location, if any.
     """
 
     message: TransactionMessage
@@ -30,10 +30,9 @@ class Outgoing:
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """A transaction is decided, and ``final`` when nothing is left to be done for it.
+    """A notification that a transaction is decided, or with ``final`` that it is complete.
 
-    ``retryable``: it is aborted, and another attempt may succeed, for others were in its way.
-    ``states`` are those that it has read, as JSON.
+    ``retryable`` marks an abort after which another attempt may succeed. ``states`` has the states read, as JSON.
     """
 
     transaction_id: TransactionId
@@ -45,11 +44,11 @@ class News:
 
 @dataclass(frozen=True, slots=True)
 class Step(Generic[Record]):
-    """Send ``now``. Persist ``records`` after those of all earlier steps; then send ``after`` and tell ``news``.
+    """Work for the driver: send ``now``; persist ``records``; then send ``after`` and publish ``news``.
 
-    A step without records waits for those of earlier steps as well: so the core may go on at once as if they were
-    durable, for nobody hears of it before they are. ``lazy`` records keep their place in the order, and may become
-    durable at any later time: losing them costs a question, not an answer.
+    Records are persisted in the order of their steps, and a step without records also waits for earlier ones. So the
+    core can continue as if they were durable. ``lazy`` records keep their order but may be written later; losing one
+    costs only a query or a resend.
     """
 
     now: tuple[Outgoing, ...] = ()
@@ -59,7 +58,7 @@ class Step(Generic[Record]):
     lazy: tuple[Record, ...] = ()
 
     def then(self, other: Step[Record]) -> Step[Record]:
-        """Return one step for this and the next; the order of their records stays."""
+        """Combine this step with the next one, keeping the order of their records."""
         records, lazy = self.records, self.lazy + other.lazy
         if other.records:
             records, lazy = (*records, *self.lazy, *other.records), other.lazy

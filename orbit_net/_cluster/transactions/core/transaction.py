@@ -1,4 +1,4 @@
-"""One transaction at its coordinator: where it is, what takes it on, and whom it waits for."""
+"""The coordinator's state of one transaction, and its table of phase transitions."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class Phase(Enum):
-    """Where a transaction is."""
+    """The phase of a transaction at its coordinator."""
 
-    __hash__ = object.__hash__  # that of Enum is a Python function, and tables are looked into all the time
+    __hash__ = object.__hash__  # Enum.__hash__ is a Python function, and this is a hot dict key
 
     ACTIVE = "active"
     QUEUED = "waiting for its turn"
@@ -35,20 +35,20 @@ class Phase(Enum):
 
 
 class Event(Enum):
-    """What takes a transaction on."""
+    """The events that move a transaction to its next phase."""
 
-    __hash__ = object.__hash__  # likewise
+    __hash__ = object.__hash__  # as for Phase
 
-    ASKED = "its owner wants it committed"
-    FIRST = "it is its turn"
-    DROPPED = "its owner wants it aborted"
-    LATE = "its time is up"
-    VETOED = "a participant cannot commit, or cannot be reached"
-    AGREED = "all have voted yes"
-    DONE = "all have acknowledged"
+    ASKED = "a commit request"
+    FIRST = "the start of the prepare phase"
+    DROPPED = "an abort request"
+    LATE = "a timeout"
+    VETOED = "a no vote or an unreachable participant"
+    AGREED = "the last yes vote"
+    DONE = "the last acknowledgement"
 
 
-# An absent key is an order that cannot be. There is no way from COMMITTING but to COMMITTED.
+# A missing key is an invalid transition. COMMITTING can lead only to COMMITTED.
 _NEXT: Mapping[tuple[Phase, Event], Phase] = {
     (Phase.ACTIVE, Event.ASKED): Phase.QUEUED,
     (Phase.ACTIVE, Event.DROPPED): Phase.ABORTED,
@@ -76,11 +76,11 @@ _STATES: Mapping[Phase, StateKind] = {
 
 
 class Transaction:
-    """One transaction. ``waiting`` are those whose vote or acknowledgement is missing; names are in text form.
+    """One transaction at its coordinator. Actor keys are in text form.
 
-    ``homes`` are the nodes of those whose yes came as a message of its own.
-
-    Invariant: ``waiting`` is a part of ``participants``, and empty only in ACTIVE, QUEUED, COMMITTED and ABORTED.
+    ``waiting`` has the participants whose vote or acknowledgement is outstanding. It is a subset of ``participants``,
+    and empty only in ACTIVE, QUEUED, COMMITTED and ABORTED. ``homes`` has the nodes from which votes arrived as
+    separate messages.
     """
 
     __slots__ = (
@@ -127,17 +127,17 @@ class Transaction:
         self.homes: dict[AddressableReference, NodeId] = {}
 
     def enter(self, event: Event, now: float) -> None:
-        """Go where the table says. Raises :class:`TransactionRefused` for an order that cannot be."""
+        """Make the transition for ``event``. Raises :class:`TransactionRefused` if there is none."""
         following = _NEXT.get((self.phase, event))
         if following is None:
-            raise TransactionRefused(f"the transaction {self.id} is {self.phase.value}; it is too late: {event.value}")
+            raise TransactionRefused(f"the transaction {self.id} is {self.phase.value}: too late for {event.value}")
         self.phase = following
         self.changed = now
 
     def add(self, operation: TransactionOperation) -> None:
-        """Add an operation. Raises :class:`TransactionRefused` for a known id, and two actors that are one by text."""
+        """Add an operation. Raises :class:`TransactionRefused` for a duplicate ID or two keys with the same text."""
         if operation.operation_id in self.operations:
-            raise TransactionRefused(f"the operation {operation.operation_id!r} is there already")
+            raise TransactionRefused(f"duplicate operation ID {operation.operation_id!r}")
         name = as_text(operation.target_actor)
         known = self.participants.setdefault(name, operation.target_actor)
         if known != operation.target_actor:
@@ -147,7 +147,7 @@ class Transaction:
         self.operations[operation.operation_id] = operation
 
     def agree(self, name: AddressableReference, state: str | None, home: NodeId | None) -> None:
-        """Count the yes of a participant, with the state that was read, and the node that it came from if known."""
+        """Record a yes vote, with the state that was read and the voter's node, if known."""
         self.waiting.pop(name, None)
         if state is not None:
             self.states[self.participants[name]] = state
@@ -156,8 +156,8 @@ class Transaction:
 
     @property
     def state(self) -> TransactionState:
-        """How it stands, for others."""
-        # Before everything else: some have committed and others never will, which only a person can put right.
+        """The externally visible state."""
+        # A heuristic failure takes precedence, because it needs an operator.
         if self.failure:
             return TransactionState(StateKind.FAILED, self.failure)
         if self.timed_out:
@@ -166,21 +166,21 @@ class Transaction:
 
     @property
     def due(self) -> float:
-        """When something has to be done for it, if nothing happens before."""
+        """The time of the next timeout or resend."""
         return min(self.deadline, self.resend) if self.phase is Phase.PREPARING else self.resend
 
     def message(self) -> Prepare | Commit | Abort:
-        """Return what those that it waits for are told."""
+        """Return the message of the current phase."""
         if self.phase is Phase.PREPARING:
             return Prepare(self.id, tuple(self.operations.values()), self.timeout)
         return Commit(self.id) if self.phase is Phase.COMMITTING else Abort(self.id, self.reason)
 
     def outgoing(self) -> Outgoing:
-        """Return the message to all that it waits for."""
+        """Return the current message, addressed to the participants that have not responded."""
         return Outgoing(self.message(), tuple(self.waiting.values()))
 
     def news(self, *, final: bool) -> News:
-        """Return what its owner is told."""
+        """Return the notification for the committing caller."""
         return News(self.id, self.state, final, self.retryable, self.states)
 
     def __repr__(self) -> str:

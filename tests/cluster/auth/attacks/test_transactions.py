@@ -237,7 +237,7 @@ async def test_a_broadcast_to_thousands(secure):
         request = BroadcastMessageRequest(
             sender_node_id="a", targets=targets, message=prepare(identity("a"), *actors), inline_reply=True
         )
-        with cheap(), pytest.raises(RpcError, match="there are 9000; one request may have 1000") as raised:
+        with cheap(), pytest.raises(RpcError, match="9000 exceed") as raised:
             await stub.broadcast_transaction_message(request, timeout=HANG)
         assert raised.value.status is Status.INVALID_ARGUMENT
         request.targets = targets[:1_000]

@@ -248,7 +248,7 @@ async def test_no_message_does_harm(who, seed, caplog):
         assert answers[Status.OK] > 10, "most of it is no longer what anybody reads"
         # A node may ask for an operation that there is not: the behaviour fails on it, which is a no.
         errors = [record.getMessage() for record in caplog.records]
-        assert [error for error in errors if not (member and error.startswith("the behaviour of "))] == []
+        assert [error for error in errors if not (member and error.startswith("the transaction behaviour of "))] == []
         for node in cluster.nodes.values():
             assert node.participants.failure is node.coordinator.failure is None
         assert [cluster.balance(name, HONEST) for name in "ab"] == [100, 100]

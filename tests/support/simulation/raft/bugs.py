@@ -251,7 +251,7 @@ BUGS = {
         DurableStorage, "_load", "del entries[max(0, appended[0].index - entries[0].index) :]", "pass"
     ),
     "entries that are needed are forgotten": Bug(
-        DurableStorage, "compact", "self._places[0][1] < first", "self._places[0][1] < first + 20"
+        DurableStorage, "compact", "self._batches[0][1] < first", "self._batches[0][1] < first + 20"
     ),
     "what a checkpoint replaces is removed first": Bug(
         RecordLog,

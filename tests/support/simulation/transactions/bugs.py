@@ -163,7 +163,11 @@ BUGS = {
         TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=8
     ),
     "who stood still does not know how it ended": Bug(
-        TransactionCoordinator, "_commit", 'self._give_up(transaction_id, "its time is up")', "return waiter", seed=62
+        TransactionCoordinator,
+        "_commit",
+        'self._abort_if_undecided(transaction_id, "the transaction timed out")',
+        "return waiter",
+        seed=62,
     ),
     "an answer is lost on its way to the core": Bug(
         TransactionCoordinator,
@@ -230,10 +234,10 @@ BUGS = {
         exchange_service, "_is_plain", "answer.vote.kind is VoteKind.YES and", "", seed=2
     ),
     "a stream that breaks is taken for an answer": Bug(
-        NodeMessage, "fail", "self._posted.go_on(self, error)", "self._posted.answered(self, None)", seed=2
+        NodeMessage, "fail", "self._posted.fall_back(self, error)", "self._posted.answered(self, None)", seed=2
     ),
     "what breaks with a stream is not sent again": Bug(
-        PostedBroadcast, "go_on", "self._tasks.start_soon(self._go_on, part, error)", "pass", seed=4
+        PostedBroadcast, "fall_back", "self._tasks.start_soon(self._fall_back, part, error)", "pass", seed=4
     ),
     "a commit by its number is for whoever was asked last": Bug(
         exchange_service._Session,
