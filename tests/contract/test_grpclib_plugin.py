@@ -302,7 +302,7 @@ async def test_answer_before_an_empty_request_ends(plugin, monkeypatch, answer):
 
     async def start_slowly(self, **options):
         await start(self, **options)
-        stream = self._attempt.stream
+        stream = self._call.stream
         await until(lambda: stream.connection.wire.streams[stream.id].closed)
 
     monkeypatch.setattr(ClientStream, "start_request", start_slowly)

@@ -23,5 +23,5 @@ def fix_chance(monkeypatch, name):
             a = source.getrandbits(64)
         seed(random, a, version)
 
-    monkeypatch.setattr("orbit_net._rpc.client.channel._CHANCE", source)
+    monkeypatch.setattr("orbit_net._rpc.client.channel._RANDOM", source)
     monkeypatch.setattr(Random, "seed", seeded)

@@ -1,15 +1,14 @@
-"""One call of a client, in the shape of grpclib's client stream.
+"""The application's side of a client call: sending and receiving messages, with grpclib's stream API.
 
-No cancel scope is held between two of the user's calls, so a call may be entered inside an async generator (PEP 789).
+The call's state and attempts are in :mod:`orbit_net._rpc.client.lifecycle`. No cancel scope is held between two
+operations, so a call may be entered inside an async generator (PEP 789).
 """
 
 from __future__ import annotations
 
 import logging
-from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, Generator
-from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
 import anyio
 import anyio.lowlevel
@@ -20,6 +19,7 @@ from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fat
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
+from orbit_net._rpc.client.lifecycle import DELIVERED, FAILED, CallState
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import in_steps
@@ -39,159 +39,370 @@ if TYPE_CHECKING:
     from grpclib.const import Cardinality
 
     from orbit_net._rpc.client.call_context import CallContext
-    from orbit_net._rpc.client.call_stats import CallReport
     from orbit_net._rpc.client.config.method_table import Method
-    from orbit_net._rpc.client.retry.budget import HedgeTally
+    from orbit_net._rpc.client.lifecycle import Call
+    from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.client.retry.call_stream import CallStream
-    from orbit_net._rpc.client.retry.retry import RetriableCall
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.transport.socket import Peer
 
-Reply = TypeVar("Reply")
-_log = logging.getLogger("orbit_net.client")
 Request = TypeVar("Request")
+Reply = TypeVar("Reply")
+
+_log = logging.getLogger("orbit_net.client")
+
+_GRACE: Final = 1.0
+"""Seconds that a request iterator gets to close after its call has ended."""
+_BURST: Final = 64
+"""Messages that a request iterator sends before it yields to the event loop."""
+_EXTRA_REPLY: Final = Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message")
 
 
-class ResponseReader(Hooked, ABC, Generic[Reply]):
-    """What a :class:`~orbit_net.client.ClientStream` receives. At most one task receives at a time."""
+@set_module("orbit_net.client")
+class ClientStream(Hooked, Generic[Request, Reply]):
+    """One RPC: an async context manager that sends request messages and receives response messages.
 
-    # What most calls never change is the class's: a small call has more attributes than steps.
+    Created by :meth:`Channel.request <orbit_net.client.Channel.request>` or a generated stub. Once the call has failed,
+    every operation raises :class:`~orbit_net.errors.RpcError`. Exiting the block normally waits for the status if the
+    response is due, and raises unless it is OK. Exiting early or with an exception cancels the call (RST_STREAM).
+
+    One task may receive while others send. Cancelling an operation leaves the call usable, except while the channel's
+    interceptors are running: that ends the call.
+    """
+
+    # Class-level defaults: most calls never change these, and assigning them is a measurable cost.
     _requested = False
+    _sent = 0
     _received = 0
     _headers_read = False
-    _initial: Metadata | None = None
+    _initial: Metadata | None = None  # as changed by grpclib listeners
     _trailing: Metadata | None = None
+    _sender: RequestSender | None = None
+    _interception: Interception | None = None
 
     def __init__(
         self,
         context: CallContext,
         method: Method,
-        attempt: RetriableCall,
+        attempt: Call,
+        cardinality: Cardinality,
+        request_type: type[Request],
         reply_type: type[Reply],
-        *,
-        client_streaming: bool,
-        server_streaming: bool,
     ) -> None:
         self._context = context
         self._listeners = context.events.listeners
         self._method = method
-        self._path = method.path
-        self._attempt = attempt
+        self._call = attempt
+        self._request_type = request_type
         self._reply_type = reply_type
-        self._client_streaming = client_streaming
-        self._server_streaming = server_streaming
+        self._client_streaming, self._server_streaming = cardinality._value_  # ``value`` is a slow property
 
-    @abstractmethod
-    async def send_request(self, *, end: bool = False) -> None:
-        """Send the request headers."""
+    @property
+    def method(self) -> str:
+        """The method path: ``/package.Service/Method``."""
+        return self._method.path
+
+    @property
+    def secure(self) -> bool:
+        """Whether the channel uses TLS."""
+        return self._context.secure
+
+    @property
+    def peer(self) -> Peer | None:
+        """The server of the latest attempt; None until the request is sent."""
+        return self._call.peer
+
+    @property
+    def hedging(self) -> HedgingStats | None:
+        """The hedging counters of this call; None if it is not hedged."""
+        return self._call.hedging
+
+    @property
+    def sent(self) -> int:
+        """The number of request messages queued so far."""
+        return self._sent
 
     @property
     def initial_metadata(self) -> Metadata | None:
-        """The metadata of the response headers; None until they arrived, empty for a trailers-only response."""
-        stream = self._attempt.stream
-        # Listeners may have changed it: then theirs is the one that counts.
+        """The metadata of the response headers; None until they arrive, empty for a trailers-only response."""
         if self._initial is not None:
             return self._initial
+        stream = self._call.stream
         if stream is None or (stream.headers is None and stream.trailers is None):
             return None
         return MultiDict() if stream.headers is None else self._metadata(stream.headers)
 
     @property
     def trailing_metadata(self) -> Metadata | None:
-        """The metadata of the trailers; None until they arrived."""
+        """The metadata of the trailers; None until they arrive."""
         if self._trailing is not None:
             return self._trailing
-        stream = self._attempt.stream
+        stream = self._call.stream
         return None if stream is None or stream.trailers is None else self._metadata(stream.trailers)
 
     @property
     def status(self) -> Status | None:
-        """How the call ended; None until then."""
-        attempt = self._attempt
-        return self._ending()[0] if attempt.over or attempt.closed or attempt.failure is not None else None
-
-    def _metadata(self, block: HeaderBlock) -> Metadata:
-        try:
-            return decode_metadata(block.fields)
-        except ValueError as error:
-            raise self._attempt.fail(Failure(Status.INTERNAL, str(error))) from None
+        """The final status of the call; None until it has ended."""
+        return self._ending()[0] if self._call.state >= FAILED else None
 
     @property
     def answered(self) -> bool:
-        """Whether the server has ended the call, so that it wants no more messages."""
-        attempt = self._attempt
-        stream = attempt.stream
-        return stream is not None and stream.ended and not attempt.may_begin_again(stream)
+        """Whether the server has ended the call, so that further request messages would be dropped."""
+        stream = self._call.stream
+        return stream is not None and stream.ended and not self._call.may_retry(stream)
 
     @property
     def arrived(self) -> bool:
-        """Whether the next message is here already."""
-        stream = self._attempt.stream
+        """Whether a response message is buffered, so that :meth:`recv_message` need not wait."""
+        stream = self._call.stream
         return stream is not None and bool(stream.inbox)
 
-    async def recv_initial_metadata(self) -> None:
-        """Wait for the response headers; :attr:`initial_metadata` is there then.
+    def retype(self, message_type: type[Any]) -> bool:
+        """Switch to a wire-compatible message class. Return False if hooks, listeners or a custom codec prevent it.
 
-        Raises :class:`RpcError` when the call failed instead, or ended at once with a status other than OK.
+        :meta private:
+        """
+        return self._retype(message_type, self._context.codec, self._listeners)
+
+    # --- sending ---------------------------------------------------------------------------------
+
+    async def send_request(self, *, end: bool = False) -> None:
+        """Send the request headers. ``end`` also ends a client-streaming request, without any message.
+
+        The first :meth:`send_message` does this implicitly. Waits, in FIFO order, for a connection with a free stream.
+        Raises :class:`RpcError` with UNAVAILABLE if connecting fails, and with DEADLINE_EXCEEDED, without sending
+        anything, if the deadline has already passed.
+        """
+        call = self._call
+        if call.failure is not None:
+            raise call.error()
+        if self._requested:
+            raise LocalProtocolError("the request was already sent")
+        if end and not self._client_streaming:
+            raise LocalProtocolError("a unary request needs one message before its end")
+        if observed.calls is not None:
+            call.observe(observed.calls, self._context)
+        chain = self._context.chain
+        if chain is None:
+            await self.start_request()
+        elif self._interception is None:
+            self._interception = Interception(self, call, self._context.timers)
+            await self._interception.run(chain)
+        else:
+            # The sending and the receiving task both tried to open the call. The first one runs the interceptors.
+            await self._interception.wait()
+            await call.connected()
+        if end:
+            await self.end()
+
+    async def start_request(self, *, more: bool = False) -> None:
+        """Send the request headers, bypassing the interceptors. ``more`` means that a message follows immediately.
+
+        :meta private:
+        """
+        call = self._call
+        if self._listeners:
+            call.set_fields(await self._context.events.dispatch_request(self.method, call.fields, call.deadline))
+        self._requested = True
+        call.start(more=more)
+        if call.stream is None:
+            await call.connected()
+
+    async def send_message(self, message: Request, *, end: bool = False, compress: bool = True) -> None:
+        """Send one request message.
+
+        Returns once the message is queued, and applies backpressure while the call's queue is above the high-water
+        mark. If the server has already ended the call with OK, the message is dropped.
+
+        Args:
+            message: The message to send.
+            end: Whether this is the last message. Implied for a unary request.
+            compress: False sends this message uncompressed even if the call uses compression.
+
+        Raises:
+            EncodeError: The message cannot be encoded. The call stays usable.
+            RpcError: The call has failed.
+        """
+        call, data = self._call, None
+        if not self._requested:
+            if observed.calls is not None:
+                call.observe(observed.calls, self._context)
+            if self._context.chain is None and self._hooks is None and not self._listeners:
+                # No user code runs between the headers and the message, so they share one write.
+                data = self._encode(message, compress=compress)
+                await self.start_request(more=True)
+            else:
+                # They still share one write, unless an interceptor, hook or listener suspends.
+                await in_steps(self._send_first(message, end=end, compress=compress), call.cork, call.uncork)
+                return
+        if not self._client_streaming:
+            if self._sent:
+                raise LocalProtocolError("a unary request has one message, and it was already sent")
+            end = True
+        replay = call.replay
+        if replay.ended:
+            raise LocalProtocolError("the request was already ended")
+        if data is None:
+            if self._listeners:
+                message = await self._context.events.dispatch_message(message)
+            if self._hooks is not None:
+                message = await self._hooks.sent(message)
+            data = self._encode(message, compress=compress)
+        stream = call.stream
+        # The attempt may have failed since the last message, and be retried. It may also have ended with OK before the
+        # request did, which is not an error (gRPC over HTTP/2, "Responses").
+        if stream is None or stream.failure is not None or stream.ended:
+            stream = await self._stream_to_send()
+            if stream is None:
+                await anyio.lowlevel.checkpoint()  # so that a send loop cannot starve other tasks
+                return
+        # Record before waiting: cancelling the wait does not unsend the message, and a retry must replay it.
+        self._sent += 1
+        if end or not replay.committed:
+            replay.record(data, end=end)
+        if not stream.send(data, end=end):
+            await stream.room()
+
+    async def _send_first(self, message: Request, *, end: bool, compress: bool) -> None:
+        await self.send_request()
+        await self.send_message(message, end=end, compress=compress)
+
+    def _encode(self, message: Request, *, compress: bool) -> bytes:
+        data = self._context.codec.encode(message, self._request_type)
+        if not isinstance(data, bytes):
+            raise EncodeError(f"the codec's encode() returned {type(data).__name__}, not bytes")
+        limit = self._method.max_send
+        # The limit applies to the uncompressed size, as the receiver's does.
+        if limit is not None and len(data) > limit:
+            name = "max_send_message" if limit == self._context.settings.max_send_message else "maxRequestMessageBytes"
+            text = f"the message of {len(data)} bytes is larger than the limit of {limit} ({name})"
+            raise self._call.error(Failure(Status.RESOURCE_EXHAUSTED, text))
+        compression = self._method.compression
+        return codings.compress(data, compression) if compression is not None and compress else data
+
+    async def end(self) -> None:
+        """End the request stream (half-close). A unary request is already ended by its message."""
+        if not self._client_streaming:
+            if not self._sent:
+                raise LocalProtocolError("a unary request needs one message before its end")
+            return
+        if not self._requested:
+            await self.send_request(end=True)
+            return
+        if self._call.replay.ended:
+            raise LocalProtocolError("the request was already ended")
+        stream = self._call.stream
+        if stream is None or stream.failure is not None or stream.ended:
+            stream = await self._stream_to_send()
+        self._call.replay.record_end()
+        if stream is not None:
+            stream.send_end()
+
+    async def _stream_to_send(self) -> CallStream | None:
+        """Return a stream that accepts messages, retrying if necessary; None if the call has ended with OK."""
+        while True:
+            stream = await self._call.connected()
+            if stream.failure is None and not stream.ended:
+                return stream
+            if not await self._call.retry(stream):
+                if stream.failure is None and self._outcome(stream).status is Status.OK:
+                    if self._call.state is CallState.CLOSED:
+                        raise RpcError(CLOSED.status, CLOSED.message)
+                    return None
+                self._deliver(stream)
+
+    def start_sender(self, messages: Iterable[Request] | AsyncIterable[Request]) -> RequestSender:
+        """Send all ``messages`` and end the request, in a task of the channel that stops when the call ends.
+
+        An exception from the iterable cancels the call and is raised by the next receive operation.
+
+        :meta private:
+        """
+        sender = self._sender = RequestSender(self, messages)
+        self._context.spawn(sender.run)
+        return sender
+
+    async def reply_to(self, messages: Iterable[Request] | AsyncIterable[Request]) -> Reply:
+        """Run a whole client-streaming call: send ``messages`` and return the response message.
+
+        The call ends with the response, even if ``messages`` is not exhausted. The iterator runs in a task of the
+        channel and is closed there; this method waits up to a second for that. Its exceptions are raised here.
+        """
+        sender = None
+        try:
+            async with self:
+                await self.send_request()
+                sender = self.start_sender(messages)
+                reply = await self.recv_message()
+                await self._recv_status()
+        finally:
+            if sender is not None:
+                await sender.finish()
+        assert reply is not None  # a missing reply has raised
+        return reply
+
+    # --- receiving -------------------------------------------------------------------------------
+
+    async def recv_initial_metadata(self) -> None:
+        """Wait for the response headers, which set :attr:`initial_metadata`.
+
+        Raises :class:`RpcError` if the call fails first, or gets a trailers-only response that is not OK.
         """
         while True:
-            stream = await self._receiving()
+            stream = await self._stream_to_receive()
             if stream.headers is not None:
-                self._read_headers()
+                self._commit()
                 if self._listeners:
-                    await self._show(stream)
+                    await self._dispatch_metadata(stream)
                 return
             if not stream.ended and stream.failure is None:
                 await stream.arrival()
-            # Trailers alone: the end of the call, unless another attempt takes its place.
-            elif not await self._attempt.begin_again(stream):
+            elif not await self._call.retry(stream):
                 if self._listeners:
-                    await self._show(stream)
-                self._finish_or_raise(stream)
+                    await self._dispatch_metadata(stream)
+                self._deliver(stream)
                 return
 
     async def recv_message(self) -> Reply | None:
-        """Return the next message, or None after the last one of a call that ended with OK.
+        """Return the next response message, or None once the call has ended with OK.
 
-        Raises :class:`RpcError` when it ended otherwise.
+        Raises :class:`RpcError` if it ends with any other status.
         """
+        call = self._call
         while True:
-            stream = self._attempt.stream
-            # The rare case has a coroutine of its own, which most messages do without.
-            if stream is None or self._attempt.failure is not None:
-                stream = await self._receiving()
+            stream = call.stream
+            if stream is None or call.failure is not None:  # checked inline to save a coroutine per message
+                stream = await self._stream_to_receive()
             data = await stream.receive()
             if stream.headers is not None and not self._headers_read:
-                self._read_headers()
-            # The end of a stream is that of the call, unless nothing of a response has come: then the call may have
-            # another attempt (gRFC A6), and the message that is due arrives there.
-            if data is None and await self._attempt.begin_again(stream):
+                self._commit()
+            # An attempt that ends without response headers may be retried (gRFC A6).
+            if data is None and await call.retry(stream):
                 continue
             if self._listeners:
-                await self._show(stream, ended=data is None)
+                await self._dispatch_metadata(stream, ended=data is None)
             if data is not None:
                 return await self._decode(data, stream)
-            self._finish_or_raise(stream)
+            self._deliver(stream)
             return None
 
     async def recv_trailing_metadata(self) -> None:
-        """Wait for the end of the call; :attr:`trailing_metadata` is there then. Messages not taken yet are dropped.
+        """Wait for the trailers, which set :attr:`trailing_metadata`. Unread messages are discarded.
 
         Raises :class:`RpcError` for a status other than OK.
         """
         while True:
-            stream = await self._receiving()
-            # Taken and dropped, and not left where they are: room in the window comes back when a message is taken, and
-            # without it the trailers behind the messages would not arrive.
+            stream = await self._stream_to_receive()
+            # Consuming the messages reopens the flow-control window, without which the trailers might never arrive.
             while await stream.receive() is not None:
                 self._received += 1
             if stream.headers is not None:
-                self._read_headers()
-            if not await self._attempt.begin_again(stream):
+                self._commit()
+            if not await self._call.retry(stream):
                 if self._listeners:
-                    await self._show(stream)
-                self._finish_or_raise(stream)
+                    await self._dispatch_metadata(stream)
+                self._deliver(stream)
                 return
 
     def __aiter__(self) -> Self:
@@ -203,17 +414,29 @@ class ResponseReader(Hooked, ABC, Generic[Reply]):
             raise StopAsyncIteration
         return message
 
+    async def _stream_to_receive(self) -> CallStream:
+        """Return the stream to receive from. A client-streaming call may receive first, which sends its headers."""
+        if not self._requested:
+            if not self._client_streaming and self._call.failure is None:
+                raise LocalProtocolError("a unary request needs its message before there is anything to receive")
+            await self.send_request()
+        return await self._call.connected()
+
+    def _commit(self) -> None:
+        """Commit the call: response headers rule out a retry (gRFC A6)."""
+        self._headers_read = True
+        self._call.replay.commit()
+
     async def _decode(self, data: bytes, stream: CallStream) -> Reply:
         self._received += 1
         if self._received > 1 and not self._server_streaming:
-            raise self._attempt.fail(Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message"))
-        # The class is the flag of its prefix: no further look at each message that is not compressed.
+            raise self._call.error(_EXTRA_REPLY)
         if type(data) is CompressedMessage:
             data = self._decompress(data, stream)
         try:
             message = self._context.codec.decode(data, self._reply_type)
         except CodecError as error:
-            raise self._attempt.fail(Failure(*decode_failure(f"the reply of {self._path}", error)), error) from error
+            raise self._call.error(Failure(*decode_failure(f"the reply of {self.method}", error)), error) from error
         if self._listeners:
             message = await self._context.events.dispatch_reply(message)
         if self._hooks is not None:
@@ -221,7 +444,7 @@ class ResponseReader(Hooked, ABC, Generic[Reply]):
         return cast("Reply", message)
 
     def _decompress(self, data: bytes, stream: CallStream) -> bytes:
-        """Inflate a message here, where the application takes it, and not where the connection is read."""
+        """Decompress a message in the application's task, so that the connection's reader is not held up."""
         encoding = None if stream.headers is None else stream.headers.encoding
         settings, limit = self._context.settings, self._method.max_receive
         if limit is None:
@@ -230,113 +453,147 @@ class ResponseReader(Hooked, ABC, Generic[Reply]):
             message = decompress(data, encoding, settings.accept_compression, limit)
         except MessageError as error:
             reason = error.explain(limit, settings.max_receive_message, client=True)
-            raise self._attempt.fail(Failure(error.status, reason)) from None
+            raise self._call.error(Failure(error.status, reason)) from None
         if stream.meter is not None:
             stream.meter.on_inflated(len(message))
         return message
 
-    async def _receiving(self) -> CallStream:
-        """Return the stream to receive from. A full-duplex call may begin with receiving: that sends the headers."""
-        if not self._requested:
-            if not self._client_streaming and self._attempt.failure is None:
-                raise LocalProtocolError("a unary request needs its message before there is anything to receive")
-            await self.send_request()
-        return await self._attempt.connected()
+    def _metadata(self, block: HeaderBlock) -> Metadata:
+        try:
+            return decode_metadata(block.fields)
+        except ValueError as error:
+            raise self._call.error(Failure(Status.INTERNAL, str(error))) from None
 
-    def _read_headers(self) -> None:
-        """Commit the call: there is a response."""
-        self._headers_read = True
-        self._attempt.replay.commit()
-
-    async def _show(self, stream: CallStream, *, ended: bool = True) -> None:
-        """Show headers, and trailers if this is the end, to the listeners, who may change the metadata."""
+    async def _dispatch_metadata(self, stream: CallStream, *, ended: bool = True) -> None:
+        """Pass the headers, and the trailers if ``ended``, to grpclib listeners, which may change the metadata."""
         if self._initial is None and (stream.headers is not None or stream.trailers is not None):
             initial = MultiDict() if stream.headers is None else self._metadata(stream.headers)
             self._initial = await self._context.events.dispatch_initial_metadata(initial)
         if ended and self._trailing is None and stream.trailers is not None:
             trailing = self._metadata(stream.trailers)
-            self._trailing = await self._context.events.dispatch_trailing_metadata(trailing, self._finish())
+            self._trailing = await self._context.events.dispatch_trailing_metadata(trailing, self._outcome(stream))
 
-    def _finish(self) -> Outcome:
-        """Return how the ended call ended, with what the protocol adds: one reply is due for a unary call."""
-        stream = self._attempt.stream
-        assert stream is not None
+    # --- the end ---------------------------------------------------------------------------------
+
+    def _outcome(self, stream: CallStream) -> Outcome:
+        """Return the outcome of a stream that the server has ended."""
         outcome = outcome_of(stream.trailers, stream.headers)
-        # A response of the wrong cardinality (gRPC's statuscodes.md): UNIMPLEMENTED, made by the client.
+        # A response cardinality violation is UNIMPLEMENTED (gRPC's statuscodes.md).
         if outcome.status is Status.OK and not self._server_streaming and not self._received and not stream.inbox:
             return Outcome(Status.UNIMPLEMENTED, "a unary call ended with OK and without a message")
         return outcome
 
-    def _finish_or_raise(self, stream: CallStream) -> None:
+    def _deliver(self, stream: CallStream) -> None:
+        """Take the end of the last attempt as the end of the call, and raise unless its status is OK."""
         if stream.failure is not None:
-            raise self._attempt.lost(stream)
-        outcome = self._finish()
-        if self._attempt.report is not None:
-            self._attempt.report.note_end(outcome)
-        # Once a call: whoever asks for its end again must not give the tokens back again (gRFC A6, "Throttling").
-        throttle = self._context.retries.throttle
-        if throttle is not None and outcome.status is Status.OK and not self._attempt.over:
-            throttle.succeeded()
-        self._attempt.over = True
+            raise self._call.error(stream.failure)
+        outcome = self._outcome(stream)
+        self._call.deliver(outcome)
         if outcome.status is not Status.OK:
-            raise self._rpc_error(outcome)
-
-    def _rpc_error(self, outcome: Outcome) -> RpcError:
-        trailers = self.trailing_metadata
-        details = self._context.events.decode_details(outcome)
-        unpack = _unpack if isinstance(details, bytes) else None
-        return RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack)
+            trailers = self.trailing_metadata
+            details = self._context.events.decode_details(outcome)
+            unpack = _unpack if isinstance(details, bytes) else None
+            raise RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack)
 
     def _ending(self) -> tuple[Status, str | None]:
-        """Return the status and the text of a call that is being let go, for hooks."""
-        attempt = self._attempt
-        stream = attempt.stream
-        # The user has left without asking how it ended, but it may have ended: a hook that counts is told that.
-        if stream is not None and attempt.failure is None:
+        """Return the final status and message, including one that has arrived but that the application has not read."""
+        call = self._call
+        stream, failure = call.stream, call.failure
+        if stream is not None and failure is None:
             if stream.failure is None and stream.ended:
-                outcome = self._finish()
+                outcome = self._outcome(stream)
                 return outcome.status, outcome.message
-            attempt.failure = stream.failure
-        if attempt.failure is None:
-            return Status.CANCELLED, "the call was left before its end"
-        error = attempt.error()
+            failure = stream.failure
+        if failure is None:
+            return Status.CANCELLED, "the call was closed before it ended"
+        error = call.error(failure)
         if isinstance(error, RpcError):
             return error.status, error.message
-        return Status.UNKNOWN, f"it was ended by {type(error).__name__}"
+        return Status.UNKNOWN, f"the call was aborted by {type(error).__name__}"
+
+    async def cancel(self) -> None:
+        """Cancel the call: send RST_STREAM and discard unread messages. Does not wait."""
+        self._call.finish(Failure(Status.CANCELLED, "the call was cancelled by its caller", urgent=True))
+        self._call.deliver()
+        if self._interception is not None:  # an interceptor may still be waiting, for example for a token
+            self._interception.stop()
+
+    def fail_by(self, error: BaseException) -> bool:
+        """Cancel the call, and make its operations raise ``error``. Return False if it has already ended.
+
+        :meta private:
+        """
+        return self._call.abort(error)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        call = self._call
+        try:
+            if kind is None and self._requested and call.state < DELIVERED:
+                # Fast path: a unary call usually has its trailers by now, and exits without yielding to the event loop.
+                stream = call.stream
+                done = stream is not None and stream.headers is not None and stream.ended and not stream.inbox
+                if stream is not None and done and call.failure is None and not self._listeners:
+                    self._deliver(stream)
+                else:
+                    await self._await_status()
+        finally:
+            self.close()
+
+    async def _await_status(self) -> None:
+        """Wait for the status if it is due. A response stream that is exited early is cancelled instead."""
+        stream = self._call.stream
+        if self._call.replay.ended and (self._client_streaming or not self._server_streaming):
+            await self._recv_status()
+        elif stream is not None and not stream.inbox and (stream.ended or stream.failure is not None):
+            await self.recv_trailing_metadata()
+
+    async def _recv_status(self) -> None:
+        """Wait for the trailers, and reject a unary response with more than one message."""
+        await self.recv_trailing_metadata()
+        if self._received > 1 and not self._server_streaming:
+            raise self._call.error(_EXTRA_REPLY)
+
+    def close(self) -> None:
+        """Release the call immediately, cancelling it if it is still open. Does not wait. Idempotent."""
+        # Both refer to this stream: drop them to avoid reference cycles.
+        if self._sender is not None:
+            self._sender.stop()
+            self._sender = None
+        if self._interception is not None:
+            self._interception.stop()
+            self._interception = None
+        call = self._call
+        recorder = call.recorder
+        if recorder is not None and not recorder.observers:
+            recorder = None
+        if recorder is not None and (recorder.delivered_at is None or call.failure is not None):
+            recorder.set_ending(*self._ending())
+        if self._hooks is not None:
+            self._hooks.ended(*self._ending())
+        try:
+            call.close()
+        finally:
+            if recorder is not None:
+                recorder.end()
+
+    def __repr__(self) -> str:
+        call = self._call
+        state = (
+            "over" if call.state >= DELIVERED else "open" if call.stream else "waiting" if self._requested else "new"
+        )
+        return f"<ClientStream {self.method} {state}, {self._sent} sent, {self._received} received>"
 
 
 def _unpack(error: RpcError) -> Sequence[Any]:
-    """Return the messages in the details of an error of a channel that has no codec for them."""
-    from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - few calls need its messages
+    """Decode the status details of an error from a channel that has no status details codec."""
+    from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - rarely needed
 
     return StatusDetailsCodec().decode(error.status, error.message, error.details)
-
-
-_GRACE: Final = 1.0
-"""Seconds that an iterator has to close: the call is over, and its caller wants to go on."""
-_BURST: Final = 64
-"""Messages after which the other tasks get a turn: an iterable that is never waited for would keep them from it."""
-
-
-class SendingCall(Protocol):
-    """What a sender does with a call: :class:`~orbit_net.client.ClientStream` says what each means."""
-
-    @property
-    def method(self) -> str:
-        """The path of the method, for the log."""
-
-    @property
-    def answered(self) -> bool:
-        """Whether the server has ended the call, so that it wants no more messages."""
-
-    async def send_message(self, message: Any) -> None:
-        """Send one message."""
-
-    async def end(self) -> None:
-        """End the request."""
-
-    def fail_by(self, error: BaseException) -> bool:
-        """End the call because of ``error``; False, without an effect, when its end is settled."""
 
 
 class RequestSender:
@@ -346,14 +603,14 @@ class RequestSender:
     hold scopes of its own where it yields: one of ours that is entered then and left later would be left too early.
     """
 
-    def __init__(self, call: SendingCall, messages: Iterable[Any] | AsyncIterable[Any]) -> None:
-        self._call = call
+    def __init__(self, stream: ClientStream[Any, Any], messages: Iterable[Any] | AsyncIterable[Any]) -> None:
+        self._stream = stream
         self._messages = messages
         self._home = home()
         self._scope = anyio.CancelScope()
         self._done = anyio.Event()
         self._stopped = False
-        self._asking = False  # the iterator for its next message
+        self._in_anext = False  # the iterator for its next message
         self._count = 0
 
     async def run(self) -> None:
@@ -370,7 +627,7 @@ class RequestSender:
             if isinstance(error, anyio.get_cancelled_exc_class()) and is_cancelled():
                 raise
             # Where somebody waits for the call, KeyboardInterrupt and SystemExit reach the program there.
-            if not self._call.fail_by(_for_the_receiver(error)):
+            if not self._stream.fail_by(_for_the_receiver(error)):
                 reraise_fatal(error)
         finally:
             self._done.set()
@@ -396,20 +653,20 @@ class RequestSender:
 
     async def _send_all(self, source: AsyncIterator[Any]) -> None:
         while True:
-            self._asking = True
+            self._in_anext = True
             try:
                 message = await anext(source)
             except StopAsyncIteration:
                 break
             finally:
-                self._asking = False
+                self._in_anext = False
             if not await self._send_one(message):
                 return
         await self._end()
 
     async def _end(self) -> None:
-        if not (self._stopped or self._call.answered):
-            await self._sent(self._call.end())
+        if not (self._stopped or self._stream.answered):
+            await self._sent(self._stream.end())
 
     async def _send_one(self, message: Any) -> bool:
         self._count += 1
@@ -417,14 +674,14 @@ class RequestSender:
             # A list of a million messages never waits where the server's window is large: the task that receives would
             # get its first turn at the end.
             await anyio.lowlevel.checkpoint()
-        return not (self._stopped or self._call.answered) and await self._sent(self._call.send_message(message))
+        return not (self._stopped or self._stream.answered) and await self._sent(self._stream.send_message(message))
 
     async def _sent(self, sending: Awaitable[None]) -> bool:
         """Whether it was sent; if the call has failed, the receiving side reports it."""
         try:
             await sending
         except RpcError as error:
-            self._call.fail_by(error)  # it may be a hook's, of which the receiving side knows nothing
+            self._stream.fail_by(error)  # it may be a hook's, of which the receiving side knows nothing
             return False
         return True
 
@@ -444,7 +701,7 @@ class RequestSender:
         except BaseException as error:  # noqa: BLE001 - there is nobody left to be told
             reraise_fatal(error)
             if not is_silent(error):
-                _log.error("the request iterator of %s failed when it was closed", self._call.method, exc_info=True)
+                _log.error("the request iterator of %s failed when it was closed", self._stream.method, exc_info=True)
 
     def stop(self) -> None:
         """Stop sending: the call is being closed.
@@ -458,7 +715,7 @@ class RequestSender:
             self._home.call(self._interrupt)
 
     def _interrupt(self) -> None:
-        if self._asking:
+        if self._in_anext:
             self._scope.cancel()
         elif not self._done.is_set():
             self._scope.deadline = anyio.current_time() + _GRACE
@@ -483,340 +740,3 @@ def _for_the_receiver(error: BaseException) -> BaseException:
     wrapped = RuntimeError(f"the request iterator let a {kind} escape")
     wrapped.__cause__ = error
     return wrapped
-
-
-@set_module("orbit_net.client")
-class ClientStream(ResponseReader[Reply], Generic[Request, Reply]):
-    """One call: an async context manager that sends messages of one type and receives messages of another.
-
-    Made by :meth:`Channel.request <orbit_net.client.Channel.request>` or by a generated stub. Every operation raises
-    :class:`~orbit_net.errors.RpcError` when the call has failed, with the status that the server sent or that the
-    public status mapping gives; the call is over then. Leaving the block normally waits for the status of a call whose
-    answer is due, and raises it unless it is OK; leaving it early or by an exception cancels the call (RST_STREAM).
-
-    One task may receive while others send. Cancellation of any operation leaves the call usable, except while the
-    interceptors of the channel open it: that ends the call.
-    """
-
-    _sender: RequestSender | None = None
-    _interception: Interception | None = None
-    _sent = 0
-
-    def __init__(
-        self,
-        context: CallContext,
-        method: Method,
-        attempt: RetriableCall,
-        cardinality: Cardinality,
-        request_type: type[Request],
-        reply_type: type[Reply],
-    ) -> None:
-        client_streaming, server_streaming = cardinality._value_  # ``value`` is a property, and takes 0.3 µs
-        super().__init__(
-            context, method, attempt, reply_type, client_streaming=client_streaming, server_streaming=server_streaming
-        )
-        self._request_type = request_type
-
-    @property
-    def method(self) -> str:
-        """The path of the method: ``/package.Service/Method``."""
-        return self._path
-
-    @property
-    def secure(self) -> bool:
-        """Whether the channel encrypts what it sends (TLS)."""
-        return self._context.secure
-
-    @property
-    def peer(self) -> Peer | None:
-        """The other end of the connection, that of the last attempt; None until the request was sent."""
-        return self._attempt.peer
-
-    @property
-    def hedging(self) -> HedgeTally | None:
-        """What has become of the hedges of this call; None where the service config has no hedging policy for it."""
-        return self._attempt.tally
-
-    @property
-    def sent(self) -> int:
-        """How many messages were queued."""
-        return self._sent
-
-    def retype(self, message_type: type[Any]) -> bool:
-        """Do :meth:`~orbit_net.interceptor.Hooked._retype`."""
-        return self._retype(message_type, self._context.codec, self._listeners)
-
-    async def send_request(self, *, end: bool = False) -> None:
-        """Send the request headers; ``end`` says that no message will follow (client streaming only).
-
-        Called by the first :meth:`send_message` where it was not called before. Waits until there is a connection with
-        a free stream, in the order of asking. Raises :class:`RpcError` (UNAVAILABLE) when no connection can be made,
-        and DEADLINE_EXCEEDED, without sending, when the time is up already.
-        """
-        if self._attempt.failure is not None:
-            raise self._attempt.error()
-        if self._requested:
-            raise LocalProtocolError("the request was already sent")
-        if end and not self._client_streaming:
-            raise LocalProtocolError("a unary request needs one message before its end")
-        if observed.calls is not None:
-            self._report()
-        chain = self._context.chain
-        if chain is None:
-            await self.start_request()
-        elif self._interception is None:
-            self._interception = Interception(self, self._attempt, self._context.timers)
-            await self._interception.run(chain)
-        else:
-            # Full duplex: one task begins with sending, another with receiving. The interceptors run for the first.
-            await self._interception.wait()
-            await self._attempt.connected()
-        if end:
-            await self.end()
-
-    async def start_request(self, *, more: bool = False) -> None:
-        """Send the request headers, when the interceptors have had their say.
-
-        ``more``: a message follows without an await between.
-        """
-        attempt = self._attempt
-        if self._listeners:
-            attempt.fields = await self._context.events.dispatch_request(self._path, attempt.fields, attempt.deadline)
-        self._requested = True
-        attempt.start(more=more)
-        if attempt.stream is None:
-            if attempt.report is not None:
-                attempt.report.tell_delay()
-            await attempt.connected()
-
-    async def send_message(self, message: Request, *, end: bool = False, compress: bool = True) -> None:
-        """Send one message; ``end`` says that it is the last. A unary request is ended by its only message.
-
-        Returns when the message is queued, and waits while more than the high-water mark is queued on this call. A
-        message that the server does not want any more, because it has answered OK already, is dropped. In a call that
-        compresses, ``compress=False`` sends this message as it is. Raises :class:`EncodeError` when the message does
-        not fit its type; the call goes on then.
-        """
-        data = None
-        if not self._requested:
-            if observed.calls is not None:
-                self._report()
-            if self._context.chain is None and self._hooks is None and not self._listeners:
-                # Nobody is awaited between the two, so the headers can leave with the message.
-                data = self._encode(message, compress=compress)
-                await self.start_request(more=True)
-            else:
-                # Most of them wait for nothing: then both leave together too, and else when the first of them waits.
-                first = self._send_first(message, end=end, compress=compress)
-                await in_steps(first, self._gather, self._attempt.let_go)
-                return
-        if not self._client_streaming:
-            if self._sent:
-                raise LocalProtocolError("a unary request has one message, and it was already sent")
-            end = True
-        if self._attempt.replay.ended:
-            raise LocalProtocolError("the request was already ended")
-        if data is None:
-            if self._listeners:
-                message = await self._context.events.dispatch_message(message)
-            if self._hooks is not None:
-                message = await self._hooks.sent(message)
-            data = self._encode(message, compress=compress)
-        attempt = self._attempt
-        stream = attempt.stream
-        # The stream of the last message may have failed since: the call goes on on that of its next attempt, if it has
-        # one. It may also have ended with OK before the request did, which is no error (gRPC over HTTP/2, "Responses").
-        if stream is None or stream.failure is not None or stream.ended:
-            stream = await self._stream_to_send()
-            if stream is None:
-                await anyio.lowlevel.checkpoint()  # a loop that goes on sending must not keep the others waiting
-                return
-        # Before the wait for room, like the record below: the message is on its way, and a wait that is cancelled does
-        # not take it back. A retry that did not know of it would send a request with a hole.
-        self._sent += 1
-        replay = attempt.replay
-        replay.ended = end
-        if not replay.committed:
-            replay.record(data)
-        # Queued already; the wait is for the next one, so that a fast sender keeps to the window of a slow server.
-        if not stream.send(data, end=end):
-            await stream.room()
-
-    def _report(self) -> None:
-        """Tell observers that the call begins, and have them told the rest."""
-        audience, attempt, context = observed.calls, self._attempt, self._context
-        if audience is None or attempt.opener is not None or attempt.failure is not None:
-            return
-        # The library's own calls have no target: a question about the health of a server is none of the user's calls.
-        if context.target is not None:
-            intercepted = context.chain is not None
-            attempt.opener = _reports()(audience, self._path, context.target, intercepted=intercepted)
-            if attempt.opener.observers:  # and else it has header fields at most
-                attempt.report = attempt.opener
-
-    def _gather(self) -> None:
-        self._attempt.gathering = True
-
-    async def _send_first(self, message: Request, *, end: bool, compress: bool) -> None:
-        await self.send_request()
-        await self.send_message(message, end=end, compress=compress)
-
-    def _encode(self, message: Request, *, compress: bool) -> bytes:
-        data = self._context.codec.encode(message, self._request_type)
-        if not isinstance(data, bytes):
-            raise EncodeError(f"the codec made {type(data).__name__} of a message, not bytes")
-        limit = self._method.max_send
-        # Before compression: the limit is for messages, and the receiver's holds for what they are inflated to.
-        if limit is not None and len(data) > limit:
-            name = "max_send_message" if limit == self._context.settings.max_send_message else "maxRequestMessageBytes"
-            text = f"the message of {len(data)} bytes is larger than the limit of {limit} ({name})"
-            raise self._attempt.fail(Failure(Status.RESOURCE_EXHAUSTED, text))
-        compression = self._method.compression
-        return codings.compress(data, compression) if compression is not None and compress else data
-
-    async def end(self) -> None:
-        """End the request, which may have had no message at all; a unary one has been ended by its message."""
-        if not self._client_streaming:
-            if not self._sent:
-                raise LocalProtocolError("a unary request needs one message before its end")
-            return
-        if not self._requested:
-            await self.send_request(end=True)
-            return
-        if self._attempt.replay.ended:
-            raise LocalProtocolError("the request was already ended")
-        stream = self._attempt.stream
-        if stream is None or stream.failure is not None or stream.ended:
-            stream = await self._stream_to_send()
-        self._attempt.replay.ended = True
-        if stream is not None:
-            stream.send_end()
-
-    def start_sender(self, messages: Iterable[Request] | AsyncIterable[Request]) -> RequestSender:
-        """Send all ``messages`` and the end of the request from a task of the channel, while this one receives.
-
-        What the iterable raises cancels the call and is raised by the next operation that receives. The sender stops
-        when the call is over.
-        """
-        sender = self._sender = RequestSender(self, messages)
-        self._context.spawn(sender.run)
-        return sender
-
-    async def reply_to(self, messages: Iterable[Request] | AsyncIterable[Request]) -> Reply:
-        """Make a client-streaming call from its beginning to its end: send ``messages``, return the one reply.
-
-        The call ends when the response does, whatever the iterator of ``messages`` is at: it runs in a task of the
-        channel and is closed there, which is waited for (a second at most). What it raises is raised here.
-        """
-        sender = None
-        try:
-            async with self:
-                await self.send_request()
-                sender = self.start_sender(messages)
-                reply = await self.recv_message()
-                await self._recv_status()
-        finally:
-            if sender is not None:
-                await sender.finish()
-        assert reply is not None  # a call without its one reply has raised
-        return reply
-
-    async def _stream_to_send(self) -> CallStream | None:
-        """Return a stream that takes messages, of a further attempt if need be; None when none is wanted."""
-        while True:
-            stream = await self._attempt.connected()
-            if stream.failure is None and not stream.ended:
-                return stream
-            if not await self._attempt.begin_again(stream):
-                if stream.failure is None and self._finish().status is Status.OK:
-                    if self._attempt.closed:
-                        raise RpcError(CLOSED.status, CLOSED.message)
-                    return None
-                self._finish_or_raise(stream)
-
-    async def cancel(self) -> None:
-        """Cancel the call: the server is told by RST_STREAM, and what arrived is dropped. Does not wait."""
-        self._attempt.end_by(Failure(Status.CANCELLED, "the call was cancelled by its caller", urgent=True))
-        self._attempt.over = True
-        # Interceptors may wait for anything, a token say: they must not go on for a call that nobody has any more.
-        if self._interception is not None:
-            self._interception.stop()
-
-    def fail_by(self, error: BaseException) -> bool:
-        """End the call because its request iterator raised ``error``, which the receiving side raises again.
-
-        Return False, without an effect, for a call whose end is settled.
-        """
-        attempt = self._attempt
-        if attempt.over or attempt.closed or attempt.failure is not None:
-            return False
-        attempt.raised = error
-        attempt.end_by(Failure(Status.CANCELLED, "the request iterator failed", urgent=True), error)
-        return True
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        try:
-            if kind is None and self._requested and not self._attempt.over:
-                # A unary call has everything by now, so it leaves without a step of the scheduler. Listeners are
-                # awaited, so they take the other path.
-                stream = self._attempt.stream
-                done = stream is not None and stream.headers is not None and stream.ended and not stream.inbox
-                if stream is not None and done and self._attempt.failure is None and not self._listeners:
-                    self._finish_or_raise(stream)
-                else:
-                    await self._await_status()
-        finally:
-            self.close()
-
-    async def _await_status(self) -> None:
-        """Wait for the status where it is due; a stream of replies that was left early is cancelled instead."""
-        stream = self._attempt.stream
-        if self._attempt.replay.ended and (self._client_streaming or not self._server_streaming):
-            await self._recv_status()
-        elif stream is not None and not stream.inbox and (stream.ended or stream.failure is not None):
-            await self.recv_trailing_metadata()
-
-    async def _recv_status(self) -> None:
-        """Wait for the end of the call, and see to it that nothing came which the method does not have."""
-        await self.recv_trailing_metadata()
-        if self._received > 1 and not self._server_streaming:
-            raise self._attempt.fail(Failure(Status.UNIMPLEMENTED, "a unary response came with more than one message"))
-
-    def close(self) -> None:
-        """Let go of the call at once, cancelling what is still open. Does not wait, may be called more than once."""
-        if self._sender is not None:
-            self._sender.stop()
-            self._sender = None  # the two would hold each other
-        if self._interception is not None:
-            self._interception.stop()
-            self._interception = None  # likewise
-        report = self._attempt.report
-        if report is not None:
-            self._attempt.report = None
-            if report.until is None or self._attempt.failure is not None:
-                report.ending = self._ending()
-        if self._hooks is not None:
-            self._hooks.ended(*self._ending())
-        try:
-            self._attempt.close()
-        finally:
-            if report is not None:
-                report.end()
-
-    def __repr__(self) -> str:
-        attempt = self._attempt
-        state = "over" if attempt.over else "open" if attempt.stream else "waiting" if self._requested else "new"
-        return f"<ClientStream {self._path} {state}, {self._sent} sent, {self._received} received>"
-
-
-@cache
-def _reports() -> type[CallReport]:
-    """Load what tells observers, once; most programs have none."""
-    from orbit_net._rpc.client.call_stats import CallReport  # noqa: PLC0415 - the reason is above
-
-    return CallReport

@@ -27,7 +27,7 @@ _ALPHA: Final = 0.1
 
 
 @set_module("orbit_net.client")
-class CallTally:
+class CallStats:
     """Calls that began, and how those of them that are over have ended; ``started_at`` is in seconds since the epoch.
 
     A call is one call however often it is tried, also when it never reached a server. One whose caller left early has
@@ -78,13 +78,13 @@ class CallTally:
         return _Counted(self, watcher) if watcher is None or getattr(watcher, "tally", None) is not self else watcher
 
     def __repr__(self) -> str:
-        return f"<CallTally {self.started} started, {self.succeeded} succeeded, {self.failed} failed>"
+        return f"<CallStats {self.started} started, {self.succeeded} succeeded, {self.failed} failed>"
 
 
 class _Counted:
     __slots__ = ("_begun", "_tally", "_watcher")
 
-    def __init__(self, tally: CallTally, watcher: Watcher | None) -> None:
+    def __init__(self, tally: CallStats, watcher: Watcher | None) -> None:
         self._tally = tally
         self._watcher = watcher
         self._begun = False
@@ -101,3 +101,6 @@ class _Counted:
             self._tally.ended(status)
         if self._watcher is not None:
             self._watcher.ended(status)
+
+
+CallTally = CallStats

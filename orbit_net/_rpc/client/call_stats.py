@@ -86,7 +86,7 @@ _EXHAUSTED: Final = Status.RESOURCE_EXHAUSTED
 _DROPPED: Final[tuple[Status, str | None]] = _CANCELLED, "the call was dropped before its end"
 
 
-class CallReport:
+class CallRecorder:
     """The record of a call, which its observers are given again at its end: at the latest when it is collected.
 
     Only the call refers to it, so that one which nobody has any more has an end too: what the connection knows, the
@@ -100,6 +100,7 @@ class CallReport:
         "_over",
         "added",
         "attempts",
+        "delivered_at",
         "ending",
         "fields",
         "last",
@@ -113,7 +114,6 @@ class CallReport:
         "status",
         "target",
         "tells",
-        "until",
     )
 
     def __init__(self, audience: Sequence[CallAudience], method: str, target: str, *, intercepted: bool) -> None:
@@ -138,12 +138,12 @@ class CallReport:
         if self.observers:
             self._intercepted = intercepted
             self._began = stopwatch.now()
-            self.last: AttemptReport | None = None
+            self.last: AttemptRecorder | None = None
             self._followed = 0
-            self.attempts: list[AttemptReport] = []
+            self.attempts: list[AttemptRecorder] = []
             self.ending = _DROPPED
             """How the call has ended."""
-            self.until: float | None = None
+            self.delivered_at: float | None = None
             """When the caller was told; None until then."""
         if last is not None:
             self.end()  # the others are told what they know to have begun
@@ -161,7 +161,7 @@ class CallReport:
         """The other end of the last attempt."""
         return self.attempts[-1].peer if self.attempts else None
 
-    def tell_delay(self) -> None:
+    def emit_delay(self) -> None:
         """Tell that the call waits for its first stream."""
         for observer in self.observers:
             try:
@@ -169,7 +169,7 @@ class CallReport:
             except BaseException as error:  # noqa: BLE001 - see above
                 failed(observer, error)
 
-    def tell_retry(self, delay: float, status: Status) -> None:
+    def emit_retry(self, delay: float, status: Status) -> None:
         """Tell that another attempt follows one that has failed with ``status``."""
         for observer in self.observers:
             try:
@@ -181,7 +181,7 @@ class CallReport:
         self,
         connection: Connection,
         previous: int,
-        until: float | None,
+        deadline: float | None,
         template: HeaderTemplate,
         extra: Sequence[Field],
         early: Sequence[Field],
@@ -189,12 +189,12 @@ class CallReport:
         *,
         more: bool,
     ) -> Stream:
-        """Open a stream for an attempt that has to be over at ``until``, with the header fields that observers add."""
+        """Open a stream for an attempt with a ``deadline``, with the header fields that observers add."""
         attempt, added = None, self.added
         if self.observers:
             # With the wait for a connection (gRFC A66), and without what interceptors wait for.
             began = stopwatch.now() if self.attempts or self._intercepted else self._began
-            attempt = AttemptReport(self, connection.peer, began, until)
+            attempt = AttemptRecorder(self, connection.peer, began, deadline)
             if self.attempts:
                 self._repeat(attempt, previous)
             self.attempts.append(attempt)
@@ -223,7 +223,7 @@ class CallReport:
         stream.meter = attempt
         return stream
 
-    def _repeat(self, attempt: AttemptReport, previous: int) -> None:
+    def _repeat(self, attempt: AttemptRecorder, previous: int) -> None:
         attempts = self.attempts
         attempt.number = len(attempts) + 1
         attempt.previous = previous
@@ -236,13 +236,17 @@ class CallReport:
 
     def note_end(self, outcome: Outcome) -> None:
         """Take notice that the caller is told how the call has ended; he may let it go much later."""
-        self.ending = outcome.status, outcome.message
-        if self.until is None:
-            self.until = stopwatch.now()
+        if self.observers:
+            self.ending = outcome.status, outcome.message
+            self.delivered_at = stopwatch.now()
             if len(self.attempts) == 1:  # which has ended likewise, and need not find that out
                 attempt = self.attempts[0]
                 attempt.ends = False
                 self.last = attempt
+
+    def set_ending(self, status: Status, message: str | None) -> None:
+        """Set the status and message that :meth:`end` reports."""
+        self.ending = status, message
 
     def add_bytes(self, meter: StreamMeter | None) -> None:
         """Tell whoever counts the bytes of the call as well: what observers are told, and not another count."""
@@ -257,12 +261,12 @@ class CallReport:
             return
         self._over = True
         self.status, self.message = self.ending
-        until = stopwatch.now() if self.until is None else self.until
-        self.seconds = until - self._began
+        ended = stopwatch.now() if self.delivered_at is None else self.delivered_at
+        self.seconds = ended - self._began
         sent = received = 0
         for attempt in self.attempts:
             if attempt is self.last:
-                attempt.status, attempt.seconds = self.status, until - attempt.began
+                attempt.status, attempt.seconds = self.status, ended - attempt.began
             elif not attempt.over:
                 attempt.end(_CANCELLED)
             sent += attempt.sent_bytes
@@ -279,15 +283,15 @@ class CallReport:
             self.end()
 
     def __repr__(self) -> str:
-        return f"<CallReport of {self.method}, {'over' if self._over else 'open'}>"
+        return f"<CallRecorder of {self.method}, {'over' if self._over else 'open'}>"
 
 
-class AttemptReport(Meter):
-    """The record of one attempt, which has to be over at ``until``."""
+class AttemptRecorder(Meter):
+    """The record of one attempt, which has to be over at ``deadline``."""
 
-    __slots__ = ("_until", "began", "ended", "over")
+    __slots__ = ("_deadline", "began", "ended", "over")
 
-    def __init__(self, call: CallReport, peer: Peer, began: float, until: float | None) -> None:
+    def __init__(self, call: CallRecorder, peer: Peer, began: float, deadline: float | None) -> None:
         self.peer = peer
         self.observers = call.observers
         self.tells = call.tells
@@ -299,14 +303,14 @@ class AttemptReport(Meter):
         self.sent = self.sent_bytes = self.received = self.received_bytes = 0
         self.began = began
         self.fields = []
-        self._until = until
+        self._deadline = deadline
 
     def on_released(self, stream: Stream) -> None:
         """Tell how the attempt has ended."""
         if stream.ended:
             self.end(outcome_of(stream.trailers, stream.headers).status)
         elif stream.failure is not None:
-            self.end(status_by(stream.failure, self._until))
+            self.end(status_by(stream.failure, self._deadline))
         else:
             self.end(_CANCELLED)
 

@@ -24,10 +24,10 @@ from orbit_net._rpc.client.connectivity import Changes, Connectivity
 from orbit_net._rpc.client.dialer import Connectors
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
 from orbit_net._rpc.client.interceptors import OutgoingCall
+from orbit_net._rpc.client.lifecycle import Call
 from orbit_net._rpc.client.resolver.registry import DnsResolver, FixedResolver, resolver_for
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
 from orbit_net._rpc.client.retry.budget import ChannelRetries
-from orbit_net._rpc.client.retry.retry import RetriableCall
 from orbit_net._rpc.client.settings import ChannelSettings
 from orbit_net._rpc.client.subchannel import Subchannel
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
@@ -53,13 +53,12 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.balancer import Balancer
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
-    from orbit_net._rpc.client.call_counters import CallTally, Watcher
+    from orbit_net._rpc.client.call_counters import CallStats, Watcher
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
     from orbit_net._rpc.client.dialer import Connector, Route
     from orbit_net._rpc.client.resolver.resolution import Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
-    from orbit_net._rpc.client.retry.budget import HedgeTally
-    from orbit_net._rpc.client.retry.retry import StreamSource
+    from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.codec.codec import AnyCodec
     from orbit_net._rpc.http2.metadata import MetadataLike
@@ -71,20 +70,20 @@ Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
 
-def earliest(now: float, until: float | None, timeout: Timeout, deadline: Deadline | None = None) -> float | None:
-    """Return the first of ``until``, ``timeout`` seconds from ``now``, and ``deadline``, in the event loop's time."""
+def earliest(now: float, effective: float | None, timeout: Timeout, deadline: Deadline | None = None) -> float | None:
+    """Return the first of ``effective``, ``timeout`` seconds from ``now``, and ``deadline``, in loop time."""
     if timeout is not None:
         # Each call with a timeout comes here, most with a float. The one float that has to be refused is not itself:
         # NaN.
         if type(timeout) is not float or timeout != timeout:
             timeout = timeout_of(timeout)
-        if until is None or now + timeout < until:
-            until = now + timeout
+        if effective is None or now + timeout < effective:
+            effective = now + timeout
     if deadline is not None:
         end = now + remaining(deadline)
-        if until is None or end < until:
-            until = end
-    return until
+        if effective is None or end < effective:
+            effective = end
+    return effective
 
 
 def chosen_resolver(
@@ -192,7 +191,7 @@ async def _routes(resolver: DnsResolver, connectors: Connectors, target: str) ->
 
 _CLOSE_GRACE: Final = 2.0
 """Seconds that leaving the channel waits for the last frames to be read by the server."""
-_CHANCE: Final = SystemRandom()
+_RANDOM: Final = SystemRandom()
 """For all channels: one of its own would take 2.5 kB, and one with a state would repeat itself in forked processes."""
 
 
@@ -264,7 +263,7 @@ class Channel(compat.CallMaker, Openable):
 
             check_balancing("balancing", balancing)
         resolver = chosen_resolver(target, resolver, connector, dial, proxy)
-        random = random or _CHANCE
+        random = random or _RANDOM
         self.target = without_credentials(target)
         """What all texts call it; a resolver of a scheme of the user's has been given whatever was in it."""
         self.settings = settings or ChannelSettings()
@@ -275,7 +274,7 @@ class Channel(compat.CallMaker, Openable):
         self.retries = ChannelRetries(self.settings.retry, self._own_config, self.timers, random)
         self._balancing = balancing
         self._changes = Changes(lambda: self.state)
-        self.tally: CallTally | None = None
+        self.tally: CallStats | None = None
         """What counts the calls; None unless somebody wants to know (:mod:`orbit_net.channelz`)."""
         codec = default_codec(self.settings.max_receive_message) if codec is None else codec
         content_type = content_type_of(codec)
@@ -444,7 +443,7 @@ class Channel(compat.CallMaker, Openable):
         self._configure(config)
 
     @property
-    def hedging(self) -> HedgeTally:
+    def hedging(self) -> HedgingStats:
         """What has become of the hedges of all calls so far."""
         return self.retries.hedging
 
@@ -482,9 +481,9 @@ class Channel(compat.CallMaker, Openable):
         ``compression`` ("gzip", "deflate", or "identity" for none) replaces the channel's. ``watcher`` is told of the
         call's beginning and end. Calls of one ``hash_key`` go to one server, if the policy is ``RingHash``.
         """
-        until = inherited_deadline.get()
+        effective = inherited_deadline.get()
         if timeout is not None or deadline is not None:
-            until = earliest(self.timers.now(), until, timeout, deadline)
+            effective = earliest(self.timers.now(), effective, timeout, deadline)
         context = self.context
         methods = context.methods
         # Straight from the table: this runs for every call, and ``find`` only makes what is not there yet.
@@ -493,33 +492,22 @@ class Channel(compat.CallMaker, Openable):
         else:
             method = methods.find_encoded(name, compression)
         if method.timeout is not None:
-            until = earliest(self.timers.now(), until, method.timeout)
+            effective = earliest(self.timers.now(), effective, method.timeout)
         if self.tally is not None:
             watcher = self.tally.watch(watcher)
-        source: StreamSource[RetriableCall] = context.transport
-        hedged = None
-        # ``retry`` False means one attempt, and a policy of the caller's own replaces hedging too.
-        if method.hedging is not None and retry is True:
-            from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
-
-            source = hedged = HedgedCall(context.transport, context.timers, context.retries, method)
-        attempt = RetriableCall(
-            source,
-            context.timers,
-            context.retries,
+        call = Call(
+            context,
             method,
-            deadline=until,
+            deadline=effective,
             fields=encode_metadata(metadata) if metadata else (),
             wait_for_ready=method.wait_for_ready if wait_for_ready is None else wait_for_ready,
             retry=self.retries.policy_of(method.retry, retry),
+            hedged=method.hedging is not None and retry is True,  # False or a policy of the caller's disables hedging
             attempt_timeout=None if cardinality._value_[1] else method.attempt_timeout,
             watcher=watcher,
+            hash_key=None if hash_key is None else _as_key(hash_key),
         )
-        if hedged is not None:
-            attempt.tally = hedged.tally
-        if hash_key is not None:
-            attempt.hash_key = _as_key(hash_key)
-        return ClientStream(context, method, attempt, cardinality, request_type, reply_type)
+        return ClientStream(context, method, call, cardinality, request_type, reply_type)
 
     def start_soon(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a task that belongs to a call for as long as the channel lives; it must not raise."""

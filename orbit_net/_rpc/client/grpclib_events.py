@@ -40,15 +40,15 @@ class GrpclibEvents:
         self._content_type = content_type
         self._status_details_codec = status_details_codec
 
-    async def dispatch_request(self, path: str, fields: Sequence[Field], until: float | None) -> Sequence[Field]:
+    async def dispatch_request(self, path: str, fields: Sequence[Field], deadline: float | None) -> Sequence[Field]:
         """Show a request to the listeners, who may change its metadata."""
         # grpclib's deadline is in the time of ``time.monotonic``, ours in that of the
         # event loop, which a test may have changed.
-        deadline = None if until is None else Deadline.from_timeout(until - anyio.current_time())
+        converted = None if deadline is None else Deadline.from_timeout(deadline - anyio.current_time())
         (metadata,) = await self.dispatch.send_request(
             decode_metadata(fields),
             method_name=path,
-            deadline=deadline,
+            deadline=converted,
             content_type=self._content_type.decode(),
         )
         return encode_metadata(metadata)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any
 
 import anyio
 from grpclib.exceptions import GRPCError
@@ -21,51 +21,13 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from logging import Logger
 
-    from orbit_net._rpc.client.retry.budget import HedgeTally
-    from orbit_net._rpc.client.retry.retry import RetriableCall
+    from orbit_net._rpc.client.call import ClientStream
+    from orbit_net._rpc.client.lifecycle import Call
+    from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.interceptor import EndHook, MessageHook
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.timers import Timers
-
-
-class InterceptedCall(Protocol):
-    """The call behind an :class:`OutgoingCall`: :class:`~orbit_net.client.ClientStream` says what each means."""
-
-    @property
-    def method(self) -> str:
-        """The path of the method."""
-
-    @property
-    def secure(self) -> bool:
-        """Whether the channel encrypts what it sends."""
-
-    @property
-    def peer(self) -> Peer | None:
-        """The other end of the connection."""
-
-    @property
-    def hedging(self) -> HedgeTally | None:
-        """What has become of the hedges of the call."""
-
-    @property
-    def trailing_metadata(self) -> Metadata | None:
-        """The metadata of the trailers."""
-
-    def on_send(self, hook: MessageHook) -> None:
-        """Call ``hook`` with each message that is sent."""
-
-    def on_receive(self, hook: MessageHook) -> None:
-        """Call ``hook`` with each message that is received."""
-
-    def on_end(self, hook: EndHook) -> None:
-        """Call ``hook`` when the call is over."""
-
-    async def start_request(self) -> None:
-        """Send the request headers."""
-
-    def fail_by(self, error: BaseException) -> bool:
-        """End the call because of ``error``; False, without an effect, when its end is settled."""
 
 
 @set_module("orbit_net.client")
@@ -75,11 +37,11 @@ class OutgoingCall:
     What is changed after ``await next(call)`` has no effect, but for hooks, which count from then on.
     """
 
-    __slots__ = ("_attempt", "_metadata", "_stream", "opened", "scope")
+    __slots__ = ("_call", "_metadata", "_stream", "opened", "scope")
 
-    def __init__(self, stream: InterceptedCall, attempt: RetriableCall, scope: anyio.CancelScope) -> None:
+    def __init__(self, stream: ClientStream[Any, Any], attempt: Call, scope: anyio.CancelScope) -> None:
         self._stream = stream
-        self._attempt = attempt
+        self._call = attempt
         self._metadata: Metadata | None = None
         self.scope = scope
         self.opened = False
@@ -93,7 +55,7 @@ class OutgoingCall:
     def metadata(self) -> Metadata:
         """The metadata that will be sent: text values, and bytes under keys that end in ``-bin``."""
         if self._metadata is None:
-            self._metadata = decode_metadata(self._attempt.fields)
+            self._metadata = decode_metadata(self._call.fields)
         return self._metadata
 
     @property
@@ -102,15 +64,16 @@ class OutgoingCall:
 
         Setting it later raises :class:`LocalProtocolError`.
         """
-        until = self._attempt.deadline
-        return None if until is None else Deadline.from_timeout(max(0.0, until - anyio.current_time()))
+        deadline = self._call.deadline
+        return None if deadline is None else Deadline.from_timeout(max(0.0, deadline - anyio.current_time()))
 
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None:
         if self.opened:
             raise LocalProtocolError("the deadline can be set until the call is sent")
         # Both: the call is not sent yet, so it has no timer, and it is the scope that ends the interceptors in time.
-        self._attempt.deadline = self.scope.deadline = anyio.current_time() + remaining(deadline)
+        self.scope.deadline = anyio.current_time() + remaining(deadline)
+        self._call.set_deadline(self.scope.deadline)
 
     @property
     def secure(self) -> bool:
@@ -123,7 +86,7 @@ class OutgoingCall:
         return self._stream.peer
 
     @property
-    def hedging(self) -> HedgeTally | None:
+    def hedging(self) -> HedgingStats | None:
         """What has become of the hedges of this call, for hooks; None where it is not hedged."""
         return self._stream.hedging
 
@@ -153,7 +116,7 @@ class OutgoingCall:
             raise LocalProtocolError(f"an interceptor of {self.method} went on twice; there is one retry layer")
         # Only what an interceptor has looked at can have changed; the rest was encoded when the call was made.
         if self._metadata is not None:
-            self._attempt.fields = encode_metadata(self._metadata)
+            self._call.set_fields(encode_metadata(self._metadata))
         self.opened = True
         await self._stream.start_request()
 
@@ -169,49 +132,48 @@ class Interception:
     cannot be done again.
     """
 
-    __slots__ = ("_attempt", "_call", "_changed", "_over", "_stream", "_timers", "_until")
+    __slots__ = ("_call", "_changed", "_deadline", "_done", "_outgoing", "_timers")
 
-    def __init__(self, stream: InterceptedCall, attempt: RetriableCall, timers: Timers) -> None:
-        self._stream = stream
-        self._attempt = attempt
-        self._call = OutgoingCall(stream, attempt, timers.new_scope())
+    def __init__(self, stream: ClientStream[Any, Any], call: Call, timers: Timers) -> None:
+        self._call = call
+        self._outgoing = OutgoingCall(stream, call, timers.new_scope())
         self._timers = timers
-        self._until = attempt.deadline
-        self._over = False
+        self._deadline = call.deadline
+        self._done = False
         self._changed = Signal()
 
     async def run(self, chain: Callable[[OutgoingCall], Awaitable[None]]) -> None:
         """Open the call, or end it and raise why."""
-        attempt, call = self._attempt, self._call
+        call, outgoing = self._call, self._outgoing
         # Nearly all have gone on before it is due, and a scope with a deadline costs half as much again as one without.
-        timer = None if self._until is None else self._timers.add(self._until, self)
+        timer = None if self._deadline is None else self._timers.add(self._deadline, self)
         refusal: Exception | None = None
         try:
-            with call.scope:
-                await chain(call)
+            with outgoing.scope:
+                await chain(outgoing)
         except Exception as error:
             refusal = self._refusal(error)
-            self._stream.fail_by(refusal)
+            call.abort(refusal)
             # As it is, so that its traceback begins in the interceptor and not here.
             if refusal is error:
                 raise
             raise refusal from error
         except BaseException:
             # Some interceptors have run and some have not; running them again could count, sign or log the call twice.
-            attempt.end_by(Failure(Status.CANCELLED, "the call was cancelled while it was being opened", urgent=True))
+            call.finish(Failure(Status.CANCELLED, "the call was cancelled while it was being opened", urgent=True))
             raise
         finally:
             del refusal  # which would hold this frame, and be held by it
             if timer is not None:
                 self._timers.cancel(timer)
-            self._over = True
+            self._done = True
             self._changed.set()
-        if call.scope.cancelled_caught:
+        if outgoing.scope.cancelled_caught:
             # By its deadline, which is the call's. Where stop() did it, the call keeps the reason that it got there.
-            raise attempt.fail(attempt.too_late())
+            raise call.error(call.deadline_exceeded())
         # It would be a call without a request, whose user waits for an answer to nothing.
-        if not call.opened:
-            raise attempt.fail(Failure(Status.INTERNAL, "an interceptor neither went on nor refused the call"))
+        if not outgoing.opened:
+            raise call.error(Failure(Status.INTERNAL, "an interceptor neither went on nor refused the call"))
 
     @staticmethod
     def _refusal(error: Exception) -> Exception:
@@ -228,19 +190,19 @@ class Interception:
 
     async def wait(self) -> None:
         """Wait until the chain has ended; whether the call is open is the caller's to see."""
-        while not self._over:
+        while not self._done:
             await self._changed.wait()
 
     def expire(self) -> None:
         """The deadline that the call came with has passed; one that an interceptor has set is that of the scope."""
-        if self._attempt.deadline == self._until:
-            self._call.scope.cancel()
+        if self._call.deadline == self._deadline:
+            self._outgoing.scope.cancel()
 
     def stop(self) -> None:
         """Cancel the interceptors, if they are still running, and end the call."""
-        if not self._over:
-            self._attempt.end_by(Failure(Status.CANCELLED, "the call was left while it was being opened", urgent=True))
-            self._call.scope.cancel()
+        if not self._done:
+            self._call.finish(Failure(Status.CANCELLED, "the call was left while it was being opened", urgent=True))
+            self._outgoing.scope.cancel()
 
 
 def contained(error: BaseException, peer: object, log: Logger) -> OrbitError:

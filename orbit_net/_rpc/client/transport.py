@@ -1,10 +1,8 @@
-"""What calls are handed to, and what is asked of calls there."""
+"""The interface between calls and the transport (a subchannel or a balancer) that gives them streams."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
-from orbit_net._rpc.client.retry.retry import StreamSource
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -14,33 +12,68 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.stream import Stream
     from orbit_net.errors import OrbitError
 
+Pending = TypeVar("Pending", contravariant=True)
+
 
 class PendingCall(Protocol):
-    """A call that wants a stream. Exactly one of the two methods is called, once, unless it is withdrawn.
+    """A call or hedged attempt that needs a stream.
 
-    ``wait_for_ready`` lets it wait while there is no connection.
+    Unless it is withdrawn, exactly one of its two methods is called, once. With ``wait_for_ready`` it stays queued
+    while connections fail.
     """
 
     wait_for_ready: bool
 
     @property
     def fields(self) -> Sequence[Field]:
-        """Its metadata."""
+        """The request metadata."""
 
     @property
     def hash_key(self) -> bytes | None:
-        """What it asks rings for."""
+        """The key for ring hash balancing."""
 
     @property
     def tried(self) -> Sequence[Connection]:
-        """The connections that other attempts of the same call were sent on: another one is better."""
+        """The connections of the call's other attempts, which a pick should avoid."""
 
     def begin(self, connection: Connection) -> Stream | None:
-        """Open a stream on ``connection``, which has room for it, and return it; None where it cannot be opened."""
+        """Open a stream on ``connection``, which has a free one. Return None if it cannot be opened."""
 
     def refuse(self, error: OrbitError) -> None:
-        """Take notice that there is no connection."""
+        """Handle the failure to get a connection."""
 
 
-class ClientTransport(StreamSource[PendingCall], Protocol):
-    """What calls are handed to: one subchannel, or a balancer over many."""
+class StreamSource(Protocol[Pending]):
+    """A provider of streams: the channel's transport, or the hedged attempts of one call. No method blocks."""
+
+    @property
+    def last_error(self) -> OrbitError | None:
+        """The last connection error; None while connected, or if there was none."""
+
+    def submit(self, call: Pending) -> None:
+        """Give ``call`` a stream now or when one is free, or refuse it.
+
+        Raises :class:`~orbit_net.errors.ConfigurationError` if the channel is not open.
+        """
+
+    def withdraw(self, call: Pending) -> None:
+        """Remove ``call`` from the queue, if it is there."""
+
+
+ClientTransport = StreamSource[PendingCall]
+"""A subchannel, or a balancer over several."""
+
+
+class _NoSource:
+    __slots__ = ()
+
+    last_error: Final = None
+
+    def submit(self, call: Any) -> None:
+        """Do nothing."""
+
+    withdraw = submit
+
+
+NO_SOURCE: Final[StreamSource[Any]] = _NoSource()
+"""The source of closed calls. It breaks the reference cycle between a call and its hedged attempts."""

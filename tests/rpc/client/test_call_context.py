@@ -7,7 +7,7 @@ from grpclib.const import Cardinality
 from grpclib.events import SendRequest, listen
 
 from orbit_net._rpc.client.config.method_table import MethodTable
-from orbit_net._rpc.client.retry.retry import RetriableCall
+from orbit_net._rpc.client.lifecycle import Call
 from orbit_net.client import Channel, ChannelSettings, ClientStream, MethodConfig, RoundRobin, ServiceConfig
 from orbit_net.codec import Codec
 from orbit_net.errors import ConnectError, LocalProtocolError, RpcError
@@ -26,17 +26,7 @@ PATH = "/test.Echo/Unary"
 def call_of(context, path=PATH):
     """Make a call of a context alone."""
     method = context.methods.find(path)
-    attempt = RetriableCall(
-        context.transport,
-        context.timers,
-        context.retries,
-        method,
-        deadline=None,
-        fields=(),
-        wait_for_ready=False,
-        retry=None,
-    )
-    return ClientStream(context, method, attempt, Cardinality.UNARY_UNARY, bytes, bytes)
+    return ClientStream(context, method, Call(context, method), Cardinality.UNARY_UNARY, bytes, bytes)
 
 
 class Nowhere:

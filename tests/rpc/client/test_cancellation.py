@@ -166,7 +166,7 @@ async def test_cancel_wakes_another_task():
                 assert raised.value.status is Status.CANCELLED
 
             tasks.start_soon(receive)
-            await until(lambda: call._attempt.stream._waiter is not None)
+            await until(lambda: call._call.stream._waiter is not None)
             await call.cancel()
         await assert_no_leaks(server, channel)
 
@@ -181,7 +181,7 @@ async def test_only_one_task_may_receive():
                 assert await call.recv_message() == b"x"
 
             tasks.start_soon(receive)
-            await until(lambda: call._attempt.stream._waiter is not None)
+            await until(lambda: call._call.stream._waiter is not None)
             with pytest.raises(LocalProtocolError, match="already receiving"):
                 await call.recv_message()
             await call.send_message(b"x")

@@ -215,7 +215,7 @@ async def test_waiting_for_the_next_attempt(way, hedged):
         await call.send_request()
         waiting = Waiting(tasks)
         waiting.start(call.recv_message)
-        await until(lambda: requests and call._attempt.stream is None)
+        await until(lambda: requests and call._call.stream is None)
         waiting.start(filling(call), call.end)
         await turns(20)
         await way(call)
@@ -335,7 +335,7 @@ async def test_a_call_that_was_closed_on_its_way(way, config):
             call = stub.chat()
             await opened(call)
             await call.send_message(b"y")
-            await until(lambda call=call: call._attempt.stream.inbox)
+            await until(lambda call=call: call._call.stream.inbox)
             await way(call)
             with pytest.raises(RpcError) as raised:
                 if operation == "send":
@@ -400,7 +400,7 @@ async def test_a_call_that_failed_and_was_closed():
     async with scripted(script, settings=ChannelSettings()) as (channel, stub):
         call = stub.chat()
         await call.send_request()
-        await until(lambda: call._attempt.stream.failure)
+        await until(lambda: call._call.stream.failure)
         call.close()
         for operation in RECEIVING:
             with pytest.raises(RpcError) as raised:
@@ -414,7 +414,7 @@ async def test_a_stream_that_is_released():
     async with in_memory() as (server, channel, stub), anyio.create_task_group() as tasks:
         call = stub.chat()
         await call.send_request()
-        stream = call._attempt.stream
+        stream = call._call.stream
         received = []
 
         async def receive():

@@ -146,7 +146,7 @@ async def test_single_messages_travel_plain():
         async with stub.chat(compression="deflate") as call:
             for size in (1_000, 1_001):
                 await call.send_message(bytes(size), compress=size == 1_001)
-                replies.append(await flag_of_next(call._attempt.stream))
+                replies.append(await flag_of_next(call._call.stream))
                 assert await call.recv_message() == bytes(size)
             await call.end()
     assert requests == [False, True]
@@ -179,7 +179,7 @@ async def test_a_handler_chooses():
             async with channel.request(UNARY, Cardinality.UNARY_UNARY, bytes, bytes, metadata={"wish": wish}) as call:
                 await call.send_message(b"")
                 assert await call.recv_message() == TEXT
-                seen.append(call._attempt.stream.headers.encoding)
+                seen.append(call._call.stream.headers.encoding)
         async with stub.chat() as call:
             await call.send_request(end=True)
             assert await call.recv_message() is None
@@ -206,7 +206,7 @@ async def test_replies_are_compressed_only_as_the_client_accepts():
             async with channel.request(UNARY, Cardinality.UNARY_UNARY, bytes, bytes) as call:
                 await call.send_message(wish)
                 assert await call.recv_message() == TEXT
-                assert call._attempt.stream.headers.encoding == encoding
+                assert call._call.stream.headers.encoding == encoding
 
 
 async def test_a_server_that_accepts_nothing():

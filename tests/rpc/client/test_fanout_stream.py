@@ -62,7 +62,7 @@ class Attempts:
     def running(self):
         return self.streams
 
-    def let_go(self):
+    def release(self):
         self.let = True
 
     def __repr__(self):

@@ -255,7 +255,7 @@ async def test_a_loop_over_buffered_messages_gives_others_a_turn():
                     await anyio.lowlevel.checkpoint()
 
             async with stub.count(b"") as replies:
-                await until(lambda: len(replies._call._attempt.stream.inbox) == 1_000)
+                await until(lambda: len(replies._call._call.stream.inbox) == 1_000)
                 tasks.start_soon(tick)
                 before = ticks
                 async for _ in replies:

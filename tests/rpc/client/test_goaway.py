@@ -204,7 +204,7 @@ async def test_full_duplex(how):
 
             async def send():
                 await call.send_message(b"1")
-                await until(lambda: call._attempt._retry_state)
+                await until(lambda: call._call._retry_state)
                 await call.send_message(b"2")
                 await call.end()
 

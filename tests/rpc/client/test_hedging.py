@@ -415,7 +415,7 @@ async def test_the_texts():
     backend = Backend()
     async with served(backend) as (channel, stub, delays):
         async with stub.chat() as call:
-            attempt = call._attempt._source
+            attempt = call._call._source
             assert repr(attempt) == "<HedgedCall <HedgeState 0 of 3 sent>, 0 under way>"
             await call.send_message(b"x", end=True)
             await delays.end()
@@ -506,9 +506,9 @@ async def test_more_than_the_buffer_when_all_have_failed():
             async with stub.chat() as call:
                 await call.send_message(b"x" * 500)
                 await until(lambda: backend.peer.seen[-1:] and backend.peer.seen[-1].stream_id == 1)
-                call._attempt._source._news = True  # as if somebody was about to look: it will be this message
+                call._call._source._dirty = True  # as if somebody was about to look: it will be this message
                 await backend.peer.send(backend.peer.headers(1, failure(), end=True))
-                await until(lambda: call._attempt._source._attempts[0].failed)
+                await until(lambda: call._call._source._attempts[0].failed)
                 await call.send_message(b"y" * 500)
                 await call.recv_message()
         assert raised.value.status is Status.UNAVAILABLE
@@ -620,7 +620,7 @@ async def test_cancelling_a_receiver(monkeypatch):
             await call.send_message(b"x", end=True)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(receive)
-                await until(lambda: call._attempt.stream is not None and call._attempt.stream.awaited)
+                await until(lambda: call._call.stream is not None and call._call.stream.awaited)
                 await delays.end()
                 await until(lambda: len(backend.seen) == 2)
                 monkeypatch.setattr(HedgedCall, "notice", notice)

@@ -68,5 +68,5 @@ def test_a_tally_counts_for_the_whole_too():
     one, other = HedgeTally(whole), HedgeTally(whole)
     one.add(hedges=1, cancelled=2)
     other.add(hedges=1, duplicates=1)
-    assert repr(one) == "<HedgeTally 1 hedges, 2 cancelled, 0 duplicates>"
-    assert repr(whole) == "<HedgeTally 2 hedges, 2 cancelled, 1 duplicates>"
+    assert repr(one) == "<HedgingStats 1 hedges, 2 cancelled, 0 duplicates>"
+    assert repr(whole) == "<HedgingStats 2 hedges, 2 cancelled, 1 duplicates>"

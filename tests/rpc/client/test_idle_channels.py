@@ -51,10 +51,10 @@ async def test_a_deadline_after_the_answer_does_nothing():
         async with stub.chat(timeout=10.0) as call:
             await call.send_message(b"x")
             await call.end()
-            await until(lambda: call._attempt.stream.ended)
+            await until(lambda: call._call.stream.ended)
             assert await call.recv_message() == b"x"
             assert await call.recv_message() is None
-            await anyio.sleep_until(call._attempt.deadline)
+            await anyio.sleep_until(call._call.deadline)
             await turns(5)
             assert await call.recv_message() is None
         await assert_no_leaks(server, channel)

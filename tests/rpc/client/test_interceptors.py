@@ -379,7 +379,7 @@ async def test_the_end_is_told(how):
         if how == "leave":
             async with stub.chat() as call:
                 await call.send_message(b"x")
-            expected = ("CANCELLED", "the call was left before its end")
+            expected = ("CANCELLED", "the call was closed before it ended")
         elif how == "status":
             with pytest.raises(RpcError):
                 [reply async for reply in stub.count(b"1")]
@@ -388,13 +388,13 @@ async def test_the_end_is_told(how):
             async with stub.chat() as call:
                 await call.send_message(b"x")
                 assert await call.recv_message() == b"x"
-            expected = ("CANCELLED", "the call was left before its end")
+            expected = ("CANCELLED", "the call was closed before it ended")
         else:
             with pytest.raises(_Mine):
                 async with stub.chat() as call:
                     await call.send_message(b"x")
                     raise _Mine
-            expected = ("CANCELLED", "the call was left before its end")
+            expected = ("CANCELLED", "the call was closed before it ended")
         await assert_no_leaks(server, channel)
     assert seen == [expected]
 

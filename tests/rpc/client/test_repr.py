@@ -39,7 +39,7 @@ async def test_a_channel_and_its_connection():
                 assert repr(channel) == f"<Channel '{target}' <Subchannel {target} ready, 1 streams, 0 waiting>>"
                 [connection] = connections_of(channel)
                 assert repr(connection) == f"<Connection client {target} open, 1 streams>"
-                assert repr(call._attempt.stream) == "<net.Stream 1 open, 0 messages waiting>"
+                assert repr(call._call.stream) == "<net.Stream 1 open, 0 messages waiting>"
                 await until(lambda: connections_of(server))
                 [theirs] = connections_of(server)
                 assert re.fullmatch(r"<Connection server 127\.0\.0\.1:\d+ open, \d streams>", repr(theirs))

@@ -163,7 +163,7 @@ async def test_not_for_a_sender_that_has_not_seen_the_headers():
 
     async with served(script) as (_, stub, delays), stub.chat() as call:
         await call.send_request()
-        await until(lambda: call._attempt.stream.failure)
+        await until(lambda: call._call.stream.failure)
         with pytest.raises(RpcError):
             await call.send_message(b"x")
         assert delays.asked == []
@@ -380,7 +380,7 @@ async def test_a_client_stream_is_replayed_and_goes_on():
     async with served(script) as (channel, stub, delays):
         async with stub.chat() as call:
             await call.send_message(b"1")
-            await until(lambda: call._attempt.stream.ended)
+            await until(lambda: call._call.stream.ended)
             await while_delays_end(delays, 1, call.send_message(b"2"))
             await call.send_message(b"3", end=True)
             assert await call.recv_message() == b"sum"
@@ -460,7 +460,7 @@ async def test_leaving_the_block_waits_for_the_retry():
         async def use():
             async with call:
                 await call.send_message(b"x")
-                await until(lambda: call._attempt.stream.ended)
+                await until(lambda: call._call.stream.ended)
 
         await while_delays_end(delays, 1, use())
         assert len(script.seen) == 2

@@ -13,8 +13,8 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.client.call import ClientStream
+from orbit_net._rpc.client.lifecycle import Call
 from orbit_net._rpc.client.load import LoadReport
-from orbit_net._rpc.client.retry.retry import RetriableCall
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import ConnectionLost, OrbitError, RpcError
 from orbit_net.proto.grpc.health.v1 import (
@@ -172,14 +172,4 @@ async def _ask(
 def _call(context: CallContext, path: str, request_type: type[Any], reply_type: type[Any]) -> ClientStream[Any, Any]:
     """Return a call that is sent once, on a connection that is there or not at all: another one is another server."""
     method = context.methods.find(path)
-    attempt = RetriableCall(
-        context.transport,
-        context.timers,
-        context.retries,
-        method,
-        deadline=None,
-        fields=(),
-        wait_for_ready=False,
-        retry=None,
-    )
-    return ClientStream(context, method, attempt, Cardinality.UNARY_STREAM, request_type, reply_type)
+    return ClientStream(context, method, Call(context, method), Cardinality.UNARY_STREAM, request_type, reply_type)

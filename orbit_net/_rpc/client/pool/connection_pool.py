@@ -15,7 +15,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import capable, duration, instance
 from orbit_net._rpc.client.balancer.config import check_balancing
-from orbit_net._rpc.client.call_counters import CallTally
+from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._rpc.client.pool.breaker import BreakerPolicy
 from orbit_net._rpc.client.pool.config import TransportConfig
@@ -137,7 +137,7 @@ class ConnectionPool(Openable):
         self._context = PoolContext(
             config=self.config,
             breaker=breaker,
-            tally=CallTally(),
+            tally=CallStats(),
             clock=clock,
             tasks=self._owner,
             make_channel=lambda target: self._channels.make(target),

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._rpc.client.call_counters import CallTally
+    from orbit_net._rpc.client.call_counters import CallStats
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.pool.breaker import BreakerPolicy
     from orbit_net._rpc.client.pool.config import TransportConfig
@@ -26,7 +26,7 @@ class PoolContext:
 
     config: TransportConfig
     breaker: BreakerPolicy | None
-    tally: CallTally
+    tally: CallStats
     clock: Callable[[], float]
     tasks: Tasks
     make_channel: Callable[[str], Channel]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.observe.topics import observed
-from orbit_net._rpc.client.call_counters import CallTally
+from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.pool.breaker import CircuitBreaker
 from orbit_net._rpc.client.pool.plan import Standing, plan
 from orbit_net._rpc.client.pool.probe import Prober
@@ -36,7 +36,7 @@ class Member:
     def __init__(self, channel: Channel, now: float) -> None:
         self.channel = channel
         self.created = now
-        self.tally = channel.tally = CallTally(now)
+        self.tally = channel.tally = CallStats(now)
         self.active = 0
         self.scope = anyio.CancelScope()
 
@@ -72,7 +72,7 @@ class Endpoint:
         self.name = name
         self.context = context
         self.members: list[Member] = []
-        self.tally = CallTally(context.clock())
+        self.tally = CallStats(context.clock())
         self.traffic = EndpointTraffic()
         self.breaker = None if context.breaker is None else CircuitBreaker(context.breaker, partial(_moved, name))
         self._prober: Prober | None = None

@@ -1,4 +1,4 @@
-"""What a pool tells of its calls: what :class:`~orbit_net.client.CallTally` has counted, at one moment."""
+"""What a pool tells of its calls: what :class:`~orbit_net.client.CallStats` has counted, at one moment."""
 
 from __future__ import annotations
 

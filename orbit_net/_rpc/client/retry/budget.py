@@ -14,7 +14,6 @@ from orbit_net._base.validation import invalid_argument
 if TYPE_CHECKING:
     from random import Random
 
-    from orbit_net._rpc.client.call_stats import CallReport
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy, RetryThrottling
     from orbit_net._rpc.client.config.service_config import ServiceConfig
     from orbit_net._rpc.client.settings import RetrySettings
@@ -67,7 +66,7 @@ class Throttle:
 
 
 @set_module("orbit_net.client")
-class HedgeTally:
+class HedgingStats:
     """What has become of the attempts beside the ones that won, of one call or of a channel.
 
     ``hedges`` were sent after first attempts. ``cancelled`` attempts lost while they were under way: their servers were
@@ -76,24 +75,24 @@ class HedgeTally:
     under way does as soon as that arrives, even if its call is over.
     """
 
-    __slots__ = ("_whole", "cancelled", "duplicates", "hedges")
+    __slots__ = ("_parent", "cancelled", "duplicates", "hedges")
 
-    def __init__(self, whole: HedgeTally | None = None) -> None:
+    def __init__(self, parent: HedgingStats | None = None) -> None:
         self.hedges = 0
         self.cancelled = 0
         self.duplicates = 0
-        self._whole = whole
+        self._parent = parent
 
     def add(self, *, hedges: int = 0, cancelled: int = 0, duplicates: int = 0) -> None:
         """Count for the call, and for its channel."""
         self.hedges += hedges
         self.cancelled += cancelled
         self.duplicates += duplicates
-        if self._whole is not None:
-            self._whole.add(hedges=hedges, cancelled=cancelled, duplicates=duplicates)
+        if self._parent is not None:
+            self._parent.add(hedges=hedges, cancelled=cancelled, duplicates=duplicates)
 
     def __repr__(self) -> str:
-        return f"<HedgeTally {self.hedges} hedges, {self.cancelled} cancelled, {self.duplicates} duplicates>"
+        return f"<HedgingStats {self.hedges} hedges, {self.cancelled} cancelled, {self.duplicates} duplicates>"
 
 
 _OVERHEAD: Final = 64
@@ -130,8 +129,11 @@ class ReplayBuffer:
         self.committed = False
         self.ended = False
 
-    def record(self, message: bytes) -> None:
-        """Keep a message that was sent."""
+    def record(self, message: bytes, *, end: bool = False) -> None:
+        """Buffer a sent message, unless the call is committed. ``end`` marks it as the last."""
+        self.ended = end
+        if self.committed:
+            return
         budget = self._budget
         size = len(message) + _OVERHEAD
         if self._size + size > budget.call_limit or budget.used + size > budget.channel_limit:
@@ -142,6 +144,10 @@ class ReplayBuffer:
             self._size += size
             budget.used += size
             self._messages.append(message)
+
+    def record_end(self) -> None:
+        """Record the end of the request."""
+        self.ended = True
 
     def commit(self) -> None:
         """Give up the possibility: from now on the call fails as it fails."""
@@ -166,16 +172,8 @@ class ReplayBuffer:
 class Delayed(Protocol):
     """A call that waits for its next attempt."""
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Begin the attempt; called once, unless the call was removed before. Must not block."""
-
-
-class Retried(Delayed, Protocol):
-    """One whose retries observers may want to know of."""
-
-    @property
-    def report(self) -> CallReport | None:
-        """What tells them; None where there are none."""
 
 
 class ChannelRetries:
@@ -188,7 +186,7 @@ class ChannelRetries:
     def __init__(self, settings: RetrySettings, config: ServiceConfig, timers: Timers, random: Random) -> None:
         self.budget = ReplayBudget(settings.call_buffer, settings.channel_buffer)
         self.throttle = None if config.throttling is None else Throttle(config.throttling)
-        self.hedging = HedgeTally()
+        self.hedging = HedgingStats()
         self.random = random
         self.max_attempts = settings.max_attempts
         self.closed = False
@@ -219,15 +217,13 @@ class ChannelRetries:
             raise invalid_argument("retry", wanted, "True, False, or a RetryPolicy")
         return wanted if self._enabled else None
 
-    def retry(self, call: Retried, seconds: float, method: str, status: Status) -> None:
+    def retry(self, call: Delayed, seconds: float, method: str, status: Status) -> None:
         """Have a call of ``method`` go on in ``seconds`` whose attempt has ended with ``status``, and tell the log."""
         level = self._failing.level(anyio.current_time())
         if _log.isEnabledFor(level):
             extra = {"method": method, "status": status.name, "delay": seconds}
             _log.log(level, "%s failed with %s; it is tried again in %.2f s", method, status.name, seconds, extra=extra)
         self.add(call, seconds)
-        if call.report is not None:
-            call.report.tell_retry(seconds, status)
 
     def add(self, call: Delayed, seconds: float) -> None:
         """Have ``call`` go on in ``seconds``."""
@@ -243,12 +239,12 @@ class ChannelRetries:
         self.closed = True
         for call in list(self._delays):
             self.remove(call)
-            call.go_on()
+            call.resume()
 
     def due(self, call: Delayed) -> None:
         """The delay of ``call`` is over."""
         del self._delays[call]
-        call.go_on()
+        call.resume()
 
     def __repr__(self) -> str:
         return f"<ChannelRetries {len(self._delays)} delayed, {self.budget!r}, {self.throttle!r}>"
@@ -265,3 +261,6 @@ class _Due:
 
     def expire(self) -> None:
         self._retries.due(self._call)
+
+
+HedgeTally = HedgingStats

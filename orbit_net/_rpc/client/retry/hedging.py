@@ -11,12 +11,13 @@ That one reviews all attempts and decides.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._rpc.client.lifecycle import FAILED, CallState
 from orbit_net._rpc.client.response import outcome_of, refusal_of
-from orbit_net._rpc.client.retry.budget import HedgeTally
+from orbit_net._rpc.client.retry.budget import HedgingStats
 from orbit_net._rpc.client.retry.retry import RetryState, read_pushback
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
@@ -27,9 +28,10 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.config.method_table import Method
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy
+    from orbit_net._rpc.client.lifecycle import Call
     from orbit_net._rpc.client.retry.budget import ChannelRetries, Throttle
     from orbit_net._rpc.client.retry.call_stream import CallStream
-    from orbit_net._rpc.client.retry.retry import RetriableCall, StreamSource
+    from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.connection import Connection
@@ -38,16 +40,6 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
 
 _log = logging.getLogger("orbit_net.client")
-
-
-class AttemptOwner(Protocol):
-    """Whose attempt it is. Both methods are called by other tasks and must not block."""
-
-    def begin_attempt(self, attempt: Attempt, connection: Connection) -> None:
-        """Send ``attempt`` on ``connection``."""
-
-    def notice(self, attempt: Attempt) -> None:
-        """There is news of ``attempt``; to be judged later, and not in the task that brings it."""
 
 
 class Attempt:
@@ -73,7 +65,7 @@ class Attempt:
 
     def __init__(
         self,
-        owner: AttemptOwner,
+        owner: HedgedCall,
         number: int,
         *,
         fields: Sequence[Field],
@@ -102,9 +94,9 @@ class Attempt:
 
     def refuse(self, error: OrbitError) -> None:
         """Take notice that there is no connection."""
-        self.refuse_by(refusal_of(error), error)
+        self.reject(refusal_of(error), error)
 
-    def refuse_by(self, failure: Failure, cause: BaseException) -> None:
+    def reject(self, failure: Failure, cause: BaseException) -> None:
         """Take notice of why the attempt has not begun."""
         self.waiting = False
         self.refusal = failure
@@ -171,30 +163,6 @@ class Attempt:
         return f"<Attempt {self.number} {state}>"
 
 
-class Fanout(Protocol):
-    """The attempts that a stream stands for. Nothing here waits."""
-
-    @property
-    def stream(self) -> CallStream | None:
-        """The stream of the call: the chosen attempt's, once one was chosen."""
-
-    @property
-    def committed(self) -> bool:
-        """Whether the call cannot keep its messages any more, so that it has to go on with one attempt."""
-
-    def review(self) -> bool:
-        """Decide by what has arrived, if anything has; whether there is nothing left to wait for."""
-
-    def commit(self) -> None:
-        """Go on with one attempt."""
-
-    def running(self) -> list[Stream]:
-        """Return the streams that take messages."""
-
-    def let_go(self) -> None:
-        """Reset all attempts, and plan no more."""
-
-
 class FanoutStream:
     """The streams of a hedged call, in the shape of one that has received nothing yet.
 
@@ -211,7 +179,7 @@ class FanoutStream:
     meter: Final = None
     inbox: Final[Sequence[bytes]] = ()
 
-    def __init__(self, fanout: Fanout) -> None:
+    def __init__(self, fanout: HedgedCall) -> None:
         self.failure: Failure | None = None
         self._fanout = fanout
         self._waiter: anyio.Event | None = None
@@ -294,7 +262,7 @@ class FanoutStream:
 
     def release(self) -> None:
         """Say that the call is over: all attempts are reset."""
-        self._fanout.let_go()
+        self._fanout.release()
 
     def __repr__(self) -> str:
         return f"<FanoutStream of {self._fanout!r}>"
@@ -378,11 +346,11 @@ class HedgedCall:
         "_call",
         "_decided",
         "_delayed",
+        "_dirty",
         "_fanout",
         "_hedges",
         "_last",
         "_method",
-        "_news",
         "_retries",
         "_reviewing",
         "_timers",
@@ -390,15 +358,13 @@ class HedgedCall:
         "_transport",
         "_tried",
         "_wakeup",
-        "tally",
+        "stats",
     )
 
-    def __init__(
-        self, transport: StreamSource[Attempt], timers: Timers, retries: ChannelRetries, method: Method
-    ) -> None:
+    def __init__(self, transport: ClientTransport, timers: Timers, retries: ChannelRetries, method: Method) -> None:
         assert method.hedging is not None
-        self.tally: HedgeTally = HedgeTally(retries.hedging)
-        self._call: RetriableCall
+        self.stats: HedgingStats = HedgingStats(retries.hedging)
+        self._call: Call
         """Set by the first :meth:`submit`: before that there is nothing to tell it."""
         self._transport = transport
         self._timers = timers
@@ -412,7 +378,7 @@ class HedgedCall:
         self._fanout: FanoutStream | None = None
         self._wakeup: Timer | None = None
         self._delayed = False
-        self._news = False
+        self._dirty = False
         self._reviewing = False
         self._decided = False
 
@@ -423,25 +389,25 @@ class HedgedCall:
         """Why there is no connection; None while there is one, or the reason is not known."""
         return self._transport.last_error
 
-    def submit(self, call: RetriableCall) -> None:
+    def submit(self, call: Call) -> None:
         """Send the first attempt, or, when the call asks again, look at what has become of those that are under way."""
         self._call = call
         if not self._hedges.sent:
             self._next_attempt()
-        if self._news:
+        if self._dirty:
             self.review()
 
-    def withdraw(self, call: RetriableCall) -> None:
+    def withdraw(self, call: Call) -> None:
         """Give up, if the call is over. Where only its task has left off waiting, the attempts go on.
 
         They were sent, or will be, and their answers count when the call is asked for them again. But the task may have
         been woken for news of them and cancelled before it ran, so they are looked at here.
         """
         self._call = call  # which may never have asked for a stream
-        if call.closed:
-            self.let_go()
+        if call.state is CallState.CLOSED:
+            self.release()
         elif call.failure is not None:
-            self._forget_plans()
+            self._cancel_pending()
         else:
             self.review()
             return
@@ -482,24 +448,24 @@ class HedgedCall:
         try:
             stream = call.open_stream(connection, attempt.number)
         except LocalProtocolError as error:
-            attempt.refuse_by(Failure(Status.RESOURCE_EXHAUSTED, str(error)), error)
+            attempt.reject(Failure(Status.RESOURCE_EXHAUSTED, str(error)), error)
             return
         attempt.stream = stream
         stream.watch(attempt)
         self._tried.append(connection)
         call.replay.send_again(stream)
         if attempt.number:
-            self.tally.add(hedges=1)
+            self.stats.add(hedges=1)
         elif self._hedges.sent == 1:
             # gRFC A6 counts hedgingDelay from one attempt to the next. The first one may have waited for a connection
             # long after it was asked for: counted from then, all would be sent the moment that there is one.
             self._after(self._hedges.delay)
         if self._fanout is None:
             self._fanout = FanoutStream(self)
-        call.take(self._fanout, connection.peer)
+        call.attach(self._fanout, connection.peer)
         # Who was woken for older news finds a stream now, and is content with that: somebody else has to look.
-        if self._news and not self._reviewing:
-            self._rouse()
+        if self._dirty and not self._reviewing:
+            self._schedule_review()
 
     def _after(self, seconds: float) -> None:
         """Send the next attempt in ``seconds``, whatever was planned before."""
@@ -509,13 +475,13 @@ class HedgedCall:
         if self._delayed:
             self._retries.add(self, seconds)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Send the next attempt: it is due."""
         self._delayed = False
-        if self._over:
+        if self._finished:
             return
         if not self._next_attempt():
-            self._news = True  # it may have been the last hope
+            self._dirty = True  # it may have been the last hope
             self.review()
             return
         while not self._hedges.delay and self._next_attempt():
@@ -525,24 +491,23 @@ class HedgedCall:
     # --- news ------------------------------------------------------------------------------------
 
     @property
-    def _over(self) -> bool:
-        call = self._call
-        return self._decided or call.closed or call.failure is not None
+    def _finished(self) -> bool:
+        return self._decided or self._call.state >= FAILED
 
     def notice(self, attempt: Attempt) -> None:
         """Have somebody look at the attempts. Called by readers and subchannels: decides nothing itself.
 
         A decision resets streams and sends on others, which a reader in the midst of a chunk must not do.
         """
-        if not self._news:
-            self._news = True
+        if not self._dirty:
+            self._dirty = True
             if not self._reviewing:
-                self._rouse()
+                self._schedule_review()
 
-    def _rouse(self) -> None:
+    def _schedule_review(self) -> None:
         """Wake whoever waits in the call; if nobody does, the answer must still end the others: the timer's task."""
         fanout = self._fanout
-        asked = self._call.ask_again()
+        asked = self._call.resubmit()
         if fanout is not None and fanout.awaited:
             fanout.wake()
         elif not asked and self._wakeup is None:
@@ -558,13 +523,13 @@ class HedgedCall:
         if not self._reviewing:
             self._reviewing = True
             # To send an attempt may bring news at once, a refusal, which comes back here: it is judged in this loop.
-            while self._news and not self._over:
-                self._news = False
-                self._judge()
+            while self._dirty and not self._finished:
+                self._dirty = False
+                self._decide()
             self._reviewing = False
-        return self._over
+        return self._finished
 
-    def _judge(self) -> None:
+    def _decide(self) -> None:
         # Answers before failures. The second attempt has failed fatally and the first one is answered, both in one
         # chunk that the reader took in: the user has the answer, and need not hear of the failure.
         for attempt in self._attempts:
@@ -572,22 +537,22 @@ class HedgedCall:
                 self._settle(attempt)
                 return
         for attempt in [attempt for attempt in self._attempts if attempt.failed is not None]:
-            if not self._goes_on_without(attempt):
+            if not self._survives(attempt):
                 self._settle(attempt)
                 return
         if not self._attempts and not self._delayed and self._last is not None:
             self._settle(self._last)
         elif not self.running():
-            self._call.stream = None
+            self._call.detach()
 
-    def _goes_on_without(self, attempt: Attempt) -> bool:
+    def _survives(self, attempt: Attempt) -> bool:
         """Go on without an attempt that has failed; False when the call has failed with it."""
         status, stream = attempt.failed, attempt.stream
         assert status is not None
         if self.committed:
             return False
         # gRFC A6, "Transparent Retries", holds for each attempt: one that no server has seen takes none of the policy.
-        if stream is not None and self._unseen(stream):
+        if stream is not None and self._retries_transparently(stream):
             attempt.release()
             self._submit(attempt)
             return True
@@ -606,7 +571,7 @@ class HedgedCall:
         self._after(pushback)
         return True
 
-    def _unseen(self, stream: Stream) -> bool:
+    def _retries_transparently(self, stream: Stream) -> bool:
         """Whether an attempt is sent again as if it had not been: the server's application never saw it."""
         failure = stream.failure
         if failure is None or not failure.unprocessed or self._retries.closed:
@@ -637,7 +602,7 @@ class HedgedCall:
         if running:
             self._settle(min(running, key=lambda attempt: attempt.unsent))
         else:
-            self._news = True
+            self._dirty = True
             self.review()
 
     def _settle(self, attempt: Attempt) -> None:
@@ -647,16 +612,17 @@ class HedgedCall:
         others = [other for other in [*self._attempts, self._last] if other is not None and other is not attempt]
         self._attempts, self._last = [], None
         for other in others:
-            self._lose(other)
-        self._forget_plans()
+            self._abandon(other)
+        self._cancel_pending()
         call.replay.commit()
         stream = attempt.stream
         if stream is None:
             assert attempt.refusal is not None
-            call.refuse_by(attempt.refusal, attempt.cause)
+            call.detach()
+            call.finish(attempt.refusal, attempt.cause)
         else:
             stream.watch(None)
-            call.take(stream, stream.connection.peer)
+            call.attach(stream, stream.connection.peer)
         self._wake_receiver()
 
     def _wake_receiver(self) -> None:
@@ -665,7 +631,7 @@ class HedgedCall:
         if fanout is not None:
             fanout.wake()
 
-    def _lose(self, attempt: Attempt) -> None:
+    def _abandon(self, attempt: Attempt) -> None:
         """Let go of an attempt that is not wanted, and have it counted if it succeeds all the same."""
         self._withdraw(attempt)
         stream = attempt.stream
@@ -673,9 +639,9 @@ class HedgedCall:
             return
         stream.watch(None)
         if attempt.succeeded:
-            self._completed_again()
+            self._count_duplicate()
         elif attempt.healthy:
-            self.tally.add(cancelled=1)
+            self.stats.add(cancelled=1)
         attempt.stream = None
         # The reset and the answer may cross: the server has done the work twice, and the owner of the method, who said
         # that this is harmless, should see how often. So the connection listens for the trailers a while longer.
@@ -683,10 +649,10 @@ class HedgedCall:
 
     def _answered_late(self, trailers: HeaderBlock) -> None:
         if outcome_of(trailers).status is Status.OK:
-            self._completed_again()
+            self._count_duplicate()
 
-    def _completed_again(self) -> None:
-        self.tally.add(duplicates=1)
+    def _count_duplicate(self) -> None:
+        self.stats.add(duplicates=1)
         _log.debug("a hedge of %s was completed beside the answer that counts", self._method.path)
 
     # --- the end ---------------------------------------------------------------------------------
@@ -696,7 +662,7 @@ class HedgedCall:
             attempt.waiting = False
             self._transport.withdraw(attempt)
 
-    def _forget_plans(self) -> None:
+    def _cancel_pending(self) -> None:
         """Send nothing more: neither what waits for a stream nor what was to follow."""
         for attempt in self._attempts:
             self._withdraw(attempt)
@@ -707,14 +673,14 @@ class HedgedCall:
             self._timers.cancel(self._wakeup)
             self._wakeup = None
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Reset all attempts, and plan no more: the call was left."""
-        self._forget_plans()
+        self._cancel_pending()
         attempts, self._attempts, self._last = [*self._attempts, self._last], [], None
         for attempt in attempts:
             if attempt is not None:
                 attempt.release()
-        self._call.stream = None
+        self._call.detach()
         self._wake_receiver()
 
     def __repr__(self) -> str:

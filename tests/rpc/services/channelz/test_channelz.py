@@ -329,12 +329,12 @@ def test_who_does_not_ask_does_not_pay():
     channel = Channel("host:1", codec=RawCodec())
     assert channel.tally is None
     call = channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes)
-    assert call._attempt._watcher is None
+    assert call._call._watcher is None
     ChannelzRegistry().add(channel)
     tally = channel.tally
     ChannelzRegistry().add(channel)
     assert channel.tally is tally
-    assert repr(tally) == "<CallTally 0 started, 0 succeeded, 0 failed>"
+    assert repr(tally) == "<CallStats 0 started, 0 succeeded, 0 failed>"
 
 
 def test_what_cannot_be_told():

@@ -1,0 +1,486 @@
+"""The state machine of a client call: its attempts, its deadline and its end.
+
+::
+
+    IDLE ──▶ PICKING ──▶ ACTIVE ──── status from the server ────▶ DELIVERED ──▶ CLOSED
+     ▲          │          │                                          ▲
+     └─ BACKOFF ◀──────────┘        any of these four ──▶ FAILED ─────┘
+
+:class:`~orbit_net.client.ClientStream` encodes and decodes messages on top of a :class:`Call`. It reads the call's
+fields, and changes them only through methods.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+from h2.errors import ErrorCodes
+
+from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of
+from orbit_net._rpc.client.retry.attempt_timeout import TOO_LATE, AttemptTimeout, error_by, final_status, status_by
+from orbit_net._rpc.client.retry.budget import ReplayBuffer
+from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
+from orbit_net._rpc.client.transport import NO_SOURCE
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net.errors import ConfigurationError, LocalProtocolError
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._base.observe.topics import CallAudience
+    from orbit_net._rpc.client.call_context import CallContext
+    from orbit_net._rpc.client.call_counters import Watcher
+    from orbit_net._rpc.client.call_stats import CallRecorder
+    from orbit_net._rpc.client.config.method_table import Method
+    from orbit_net._rpc.client.config.retry_policy import RetryPolicy
+    from orbit_net._rpc.client.response import Outcome
+    from orbit_net._rpc.client.retry.budget import HedgingStats
+    from orbit_net._rpc.client.retry.call_stream import CallStream
+    from orbit_net._rpc.client.transport import StreamSource
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.timers import Timer
+    from orbit_net.errors import OrbitError
+
+
+class CallState(IntEnum):
+    """State of a :class:`Call`. From FAILED on the call has ended: no attempt starts, and the state only increases."""
+
+    IDLE = 0
+    """No attempt is in progress. The next operation starts one."""
+    PICKING = 1
+    """An attempt is waiting for a connection with a free stream."""
+    ACTIVE = 2
+    """An attempt has a stream."""
+    BACKOFF = 3
+    """An attempt failed, and the retry delay is running."""
+    FAILED = 4
+    """The call has failed, and the application has not seen the error yet."""
+    DELIVERED = 5
+    """The application has seen the final status."""
+    CLOSED = 6
+    """The stream, timers and buffers are released."""
+
+
+# Hot path: on Python 3.11, looking a member up on its enum costs as much as a function call.
+_IDLE, _PICKING, _ACTIVE, _BACKOFF, FAILED, DELIVERED, _CLOSED = CallState
+
+_ABORTED: Final = Failure(Status.CANCELLED, "the request iterator failed", urgent=True)
+"""Failure of a call that user code ended with an exception. That exception is raised instead of an RpcError."""
+
+
+class Call:
+    """One RPC, with all its attempts (gRFC A6).
+
+    Retry attempts run one at a time, so the current one is just ``stream`` and ``peer``, and the call itself waits in
+    the transport as a :class:`~orbit_net._rpc.client.transport.PendingCall`. Hedged attempts run concurrently in a
+    :class:`~orbit_net._rpc.client.retry.hedging.HedgedCall`, which then takes the transport's place.
+
+    An attempt's failure stays on its stream, because it may be retried. The call fails only in :meth:`finish`, which
+    sets ``failure`` once. The methods that the transport and the timers call never block.
+    """
+
+    # Class-level defaults: assigning these on every call costs more than requesting a stream.
+    state: CallState = _IDLE
+    stream: CallStream | None = None
+    peer: Peer | None = None
+    failure: Failure | None = None
+    hedging: HedgingStats | None = None
+    recorder: CallRecorder | None = None
+    tried: Sequence[Connection] = ()
+    """Connections of concurrent attempts: always empty, since retries do not overlap."""
+    _cause: BaseException | None = None
+    _retry_state: RetryState | None = None
+    _attempt_timeout: AttemptTimeout | None = None
+    _timer: Timer | None = None
+    _changed: anyio.Event | None = None
+    _waiters = 0
+    _more = False  # a message follows the headers immediately
+    _corked = False
+    _unflushed: Connection | None = None  # has headers that were queued while corked
+
+    def __init__(
+        self,
+        context: CallContext,
+        method: Method,
+        *,
+        deadline: float | None = None,
+        fields: Sequence[Field] = (),
+        wait_for_ready: bool = False,
+        retry: RetryPolicy | None = None,
+        hedged: bool = False,
+        attempt_timeout: float | None = None,
+        watcher: Watcher | None = None,
+        hash_key: bytes | None = None,
+    ) -> None:
+        self.deadline = deadline
+        self.fields = fields
+        self.wait_for_ready = wait_for_ready
+        self.hash_key = hash_key
+        self._timers = timers = context.timers
+        self._retries = retries = context.retries
+        self.replay = ReplayBuffer(retries.budget)
+        self._source: StreamSource[Any] = context.transport
+        self._method = method
+        self._retry_policy = retry
+        self._watcher = watcher
+        if attempt_timeout is not None:
+            self._attempt_timeout = AttemptTimeout(attempt_timeout, timers, self)
+        if hedged:
+            from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
+
+            self._source = source = HedgedCall(context.transport, timers, retries, method)
+            self.hedging = source.stats
+
+    # --- before the first attempt ----------------------------------------------------------------
+
+    def set_fields(self, fields: Sequence[Field]) -> None:
+        """Replace the request metadata."""
+        self.fields = fields
+
+    def set_deadline(self, deadline: float) -> None:
+        """Replace the deadline, in event loop time. Only valid before :meth:`start`."""
+        self.deadline = deadline
+
+    def observe(self, audience: Sequence[CallAudience], context: CallContext) -> None:
+        """Report the start of the call to observers, once, and record the rest for them."""
+        # Internal calls, such as health checks, have no target and are not observed.
+        if self.recorder is None and self.failure is None and context.target is not None:
+            intercepted = context.chain is not None
+            self.recorder = _recorder_class()(audience, self._method.path, context.target, intercepted=intercepted)
+
+    def cork(self) -> None:
+        """Hold the headers back until :meth:`uncork`, so that the first message can share their write."""
+        self._corked = True
+
+    def uncork(self) -> None:
+        """Flush what :meth:`cork` held back."""
+        self._corked = self._more = False
+        if self._unflushed is not None:
+            connection, self._unflushed = self._unflushed, None
+            connection.wake_writer()
+
+    # --- getting a stream ------------------------------------------------------------------------
+
+    def start(self, *, more: bool = False) -> None:
+        """Start the first attempt. If no stream is free, :meth:`connected` waits for one.
+
+        With ``more``, the headers are written together with the message that follows. Raises the call's error if it
+        has already failed, its deadline has passed, or its watcher rejects it.
+        """
+        if self.failure is not None:
+            raise self.error()
+        self._timers.check_home("a channel")
+        if self.deadline is not None and self.deadline <= self._timers.now():
+            self._watcher = None  # expired before it was sent: do not count it against the endpoint
+            raise self.error(self.deadline_exceeded())
+        if self._watcher is not None and (rejection := self._watcher.begun()) is not None:
+            self._watcher = None
+            raise self.error(rejection)
+        if self.deadline is not None:
+            self._timer = self._timers.add(self.deadline, self)
+        self._more = more
+        try:
+            self._submit()
+        finally:
+            self._more = False
+        if self.stream is None and self.recorder is not None:
+            self.recorder.emit_delay()
+
+    async def connected(self) -> CallStream:
+        """Wait for a stream, starting an attempt if none is in progress. Several tasks may wait.
+
+        Cancelling the last waiter takes the call out of the transport's queue; the next operation submits it again.
+        Raises the call's error if it fails.
+        """
+        while self.stream is None and self.failure is None:
+            if self.state is _IDLE:
+                self._submit()
+            else:
+                await self._wait()
+        if self.failure is not None or self.stream is None:
+            raise self.error()
+        return self.stream
+
+    def _submit(self) -> None:
+        self.state = _PICKING
+        if self._attempt_timeout is not None:
+            self._attempt_timeout.start()
+        try:
+            self._source.submit(self)
+        except ConfigurationError:  # the channel is not open: the next operation must raise this too
+            self._stop_picking()
+            raise
+
+    def _stop_picking(self) -> None:
+        if self.state is _PICKING:
+            self.state = _IDLE
+
+    async def _wait(self) -> None:
+        if self._changed is None:
+            self._changed = anyio.Event()
+        self._waiters += 1
+        try:
+            await self._changed.wait()
+        finally:
+            self._waiters -= 1
+            if not self._waiters:
+                self._changed = None
+                if self.stream is None:
+                    self._source.withdraw(self)
+                    self._stop_picking()
+
+    def _wake(self) -> None:
+        event = self._changed
+        if event is not None:
+            self._changed = None
+            event.set()
+
+    # --- called by the transport, the hedged attempts and the timers -----------------------------
+
+    def begin(self, connection: Connection) -> Stream | None:
+        """Open the attempt's stream on ``connection``. Return None if the headers cannot be sent."""
+        retry_state = self._retry_state
+        if self._corked:
+            self._unflushed, self._more = connection, True
+        try:
+            stream = self.open_stream(connection, 0 if retry_state is None else retry_state.previous)
+        except LocalProtocolError as error:
+            self._stop_picking()
+            self.finish(Failure(Status.RESOURCE_EXHAUSTED, str(error)))
+            return None
+        # Replay here, not in the waiting task: that may be cancelled, and another task may send before it wakes up.
+        if retry_state is not None:
+            self.replay.send_again(stream)
+        self.attach(stream, connection.peer)
+        return stream
+
+    def open_stream(self, connection: Connection, previous: int) -> Stream:
+        """Send the headers of an attempt that follows ``previous`` others."""
+        method, deadline = self._method, self._attempt_deadline
+        headers = method.template, self.fields, attempt_headers(self._timers, deadline, previous), method.max_receive
+        if self.recorder is None:
+            stream = connection.open_stream(*headers, more=self._more)
+        else:
+            stream = self.recorder.open_stream(connection, previous, deadline, *headers, more=self._more)
+        if self._watcher is not None and stream.meter is None:
+            stream.meter = getattr(self._watcher, "meter", None)
+        return stream
+
+    def attach(self, stream: CallStream, peer: Peer) -> None:
+        """Continue on ``stream``, on which all messages so far have been queued."""
+        self.stream = stream
+        self.peer = peer
+        if self.state < FAILED:
+            self.state = _ACTIVE
+        self._wake()
+
+    def detach(self) -> None:
+        """Continue without a stream."""
+        self.stream = None
+        if self.state is _ACTIVE:
+            self.state = _IDLE
+
+    def resubmit(self) -> bool:
+        """Make the tasks that wait for a stream submit the call again. Return False if there are none."""
+        if self._changed is None:
+            return False
+        self._stop_picking()
+        self._wake()
+        return True
+
+    def refuse(self, error: OrbitError) -> None:
+        """Handle an attempt that got no connection: back off if the policy allows a retry, else fail."""
+        self._stop_picking()
+        failure = refusal_of(error)
+        if not self._back_off(failure.status, None):
+            self.finish(failure, error)
+
+    def resume(self) -> None:
+        """End the backoff. The next attempt starts now if a task is waiting, else with the next operation."""
+        self.state = _IDLE
+        if self._waiters:
+            self._submit()
+
+    def expire(self) -> None:
+        """Fail the call because its deadline has passed."""
+        if self.state < FAILED:
+            self.finish(self.deadline_exceeded())
+
+    def attempt_expired(self, seconds: float) -> None:
+        """Abort the current attempt, which timed out after ``seconds``. It is retried like any other failure."""
+        if self.state >= FAILED or self.state is _BACKOFF:
+            return
+        stream, failure = self.stream, self.deadline_exceeded(f"there was no answer within {seconds:g} s")
+        if stream is None:
+            self._source.withdraw(self)
+            self._stop_picking()
+            if not self._back_off(failure.status, None):
+                self.finish(failure)
+        elif not stream.ended and stream.failure is None:
+            stream.reset(ErrorCodes.CANCEL)
+            stream.fail(failure)
+
+    def deadline_exceeded(self, message: str = TOO_LATE) -> Failure:
+        """Return a DEADLINE_EXCEEDED failure, with the last connection error if the call has no stream."""
+        error = self._source.last_error if self.stream is None else None
+        if error is not None:
+            message = f"{message}; there was no connection: {error}"
+        return Failure(Status.DEADLINE_EXCEEDED, message, urgent=True)
+
+    @property
+    def _attempt_deadline(self) -> float | None:
+        """The deadline of the current attempt, which ``grpc-timeout`` carries."""
+        timeout = self._attempt_timeout
+        return self.deadline if timeout is None or timeout.deadline is None else timeout.deadline
+
+    # --- retries ---------------------------------------------------------------------------------
+
+    async def retry(self, stream: CallStream) -> bool:
+        """Replace ``stream``, which has failed or ended, with that of a new attempt. Return False if there is none.
+
+        Waits for the backoff and for a connection. The sending and the receiving task may both call this for the same
+        ``stream``; they then wait for the same attempt.
+        """
+        if stream is self.stream and not self._abandon(stream):
+            return False
+        await self.connected()
+        return True
+
+    def may_retry(self, stream: CallStream) -> bool:
+        """Return whether the status with which ``stream`` ended allows another attempt."""
+        return self._uncommitted(stream) and self._retries_used().eligible(outcome_of(stream.trailers).status)
+
+    def _uncommitted(self, stream: CallStream) -> bool:
+        return stream.headers is None and not self.replay.committed and self.state < FAILED
+
+    def _retries_used(self) -> RetryState:
+        if self._retry_state is None:
+            self._retry_state = RetryState(self._retry_policy, self._retries.throttle, self._retries.max_attempts)
+        return self._retry_state
+
+    def _abandon(self, stream: CallStream) -> bool:
+        """Release ``stream`` if another attempt follows it, and return whether one does."""
+        if not self._uncommitted(stream):
+            return False
+        failure = stream.failure
+        if failure is not None:
+            status, pushback = status_by(failure, self._attempt_deadline), None
+            transparent = failure.unprocessed and self._retries_used().take_transparent(unsent=failure.unsent)
+        else:
+            status, pushback = outcome_of(stream.trailers).status, read_pushback(stream.trailers)
+            transparent = False
+        if status is Status.OK or not (transparent or self._back_off(status, pushback)):
+            return False
+        stream.release()
+        self.detach()
+        return True
+
+    def _back_off(self, status: Status, pushback: float | None) -> bool:
+        """Schedule the next attempt if the policy allows one, and return whether it does."""
+        retries = self._retries
+        if self.replay.committed or retries.closed or self.state >= FAILED:
+            return False
+        delay = self._retries_used().delay(status, pushback, retries.random)
+        if delay is None:
+            return False
+        self.state = _BACKOFF
+        if self._attempt_timeout is not None:
+            self._attempt_timeout.stop()
+        retries.retry(self, delay, self._method.path, status)
+        if self.recorder is not None:
+            self.recorder.emit_retry(delay, status)
+        return True
+
+    # --- the end ---------------------------------------------------------------------------------
+
+    def finish(self, failure: Failure, cause: BaseException | None = None) -> None:
+        """Fail the call in any state: stop its attempts and wake its tasks. Only the first failure counts."""
+        state = self.state
+        if self.failure is not None or state is _CLOSED:
+            return
+        self.failure, self._cause = failure, cause
+        self.state = max(state, FAILED)
+        if state is _BACKOFF:
+            self._retries.remove(self)
+        elif state is _PICKING or self.hedging is not None:
+            self._source.withdraw(self)
+        stream = self.stream
+        if stream is not None and failure is not stream.failure:
+            if failure is not CLOSED:  # close() releases the stream, which resets it if it is still open
+                stream.reset(ErrorCodes.CANCEL)
+            stream.fail(failure if failure.urgent else Failure(failure.status, failure.message, urgent=True))
+        self._wake()
+
+    def abort(self, error: BaseException) -> bool:
+        """Fail the call with an exception from user code. Return False, with no effect, if it has already ended."""
+        if self.state >= FAILED:
+            return False
+        self.finish(_ABORTED, error)
+        return True
+
+    def error(self, failure: Failure | None = None, cause: BaseException | None = None) -> BaseException:
+        """Return the exception to raise to the application, after failing the call with ``failure`` if given."""
+        if failure is not None:
+            self.finish(failure, cause)
+        self.deliver()
+        failure = self.failure or failure  # a call that was closed after its normal end stores none
+        assert failure is not None
+        if failure is _ABORTED and self._cause is not None:
+            return self._cause
+        return error_by(failure, self._cause, self._attempt_deadline)
+
+    def deliver(self, outcome: Outcome | None = None) -> None:
+        """Record that the application has seen the call's end: the server's ``outcome``, or else ``failure``."""
+        if self.state >= DELIVERED:
+            return
+        self.state = DELIVERED
+        if outcome is not None:
+            if self.recorder is not None:
+                self.recorder.note_end(outcome)
+            throttle = self._retries.throttle
+            if throttle is not None and outcome.status is Status.OK:
+                throttle.succeeded()  # once per call (gRFC A6, "Throttling")
+
+    def close(self) -> None:
+        """Release the stream, the timers and the replay buffer. Idempotent.
+
+        Pending and later operations raise the call's failure, or CANCELLED. A call whose status was delivered, with no
+        message left unread, keeps returning that status.
+        """
+        stream = self.stream
+        if self._watcher is not None:
+            watcher, self._watcher = self._watcher, None
+            if self.recorder is not None:
+                self.recorder.add_bytes(getattr(watcher, "meter", None))
+            watcher.ended(final_status(stream, self.failure, self._attempt_deadline))
+        delivered = self.state >= DELIVERED
+        if not (delivered and stream is not None and stream.ended and not stream.inbox):
+            self.finish(CLOSED if stream is None or stream.failure is None else stream.failure)
+        if delivered:
+            self._cause = None  # its traceback refers to this call: avoid a reference cycle
+        self.state = _CLOSED
+        if self._timer is not None:
+            self._timers.cancel(self._timer)
+        if self._attempt_timeout is not None:
+            self._attempt_timeout.stop()
+        if not self.replay.committed:
+            self.replay.commit()
+        if self.stream is not None:
+            self.stream.release()
+        else:
+            self._source.withdraw(self)
+        self._source, self.recorder = NO_SOURCE, None
+
+
+@cache
+def _recorder_class() -> type[CallRecorder]:
+    from orbit_net._rpc.client.call_stats import CallRecorder  # noqa: PLC0415 - most programs have no observers
+
+    return CallRecorder
