@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._rpc.client.stub import CallFacts
+    from orbit_net._rpc.client.stub import CallFacts, CallInfo
     from orbit_net._rpc.sync.any_stub import blocking
     from orbit_net._rpc.sync.channel import Channel
     from orbit_net._rpc.sync.client_stream import ClientStream
@@ -17,7 +17,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._rpc.client.stub": ["CallFacts"],
+            "orbit_net._rpc.client.stub": ["CallFacts", "CallInfo"],
             "orbit_net._rpc.sync.any_stub": ["blocking"],
             "orbit_net._rpc.sync.channel": ["Channel"],
             "orbit_net._rpc.sync.client_stream": ["ClientStream"],
@@ -30,6 +30,7 @@ else:
 
 __all__ = [
     "CallFacts",
+    "CallInfo",
     "Channel",
     "ClientStream",
     "ResponseStream",

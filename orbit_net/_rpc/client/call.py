@@ -19,7 +19,7 @@ from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fat
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.interceptors import Interception
-from orbit_net._rpc.client.lifecycle import DELIVERED, FAILED, CallState
+from orbit_net._rpc.client.lifecycle import DELIVERED
 from orbit_net._rpc.client.response import CLOSED, Outcome, outcome_of
 from orbit_net._rpc.codec.codec import decode_failure
 from orbit_net._rpc.deadline import in_steps
@@ -144,7 +144,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     @property
     def status(self) -> Status | None:
         """The final status of the call; None until it has ended."""
-        return self._ending()[0] if self._call.state >= FAILED else None
+        return self._ending()[0] if self._call.ended else None
 
     @property
     def answered(self) -> bool:
@@ -307,7 +307,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 return stream
             if not await self._call.retry(stream):
                 if stream.failure is None and self._outcome(stream).status is Status.OK:
-                    if self._call.state is CallState.CLOSED:
+                    if self._call.closed:
                         raise RpcError(CLOSED.status, CLOSED.message)
                     return None
                 self._deliver(stream)

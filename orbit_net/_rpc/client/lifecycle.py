@@ -69,7 +69,7 @@ class CallState(IntEnum):
 
 
 # Hot path: on Python 3.11, looking a member up on its enum costs as much as a function call.
-_IDLE, _PICKING, _ACTIVE, _BACKOFF, FAILED, DELIVERED, _CLOSED = CallState
+_IDLE, _PICKING, _ACTIVE, _BACKOFF, _FAILED, DELIVERED, _CLOSED = CallState
 
 _ABORTED: Final = Failure(Status.CANCELLED, "the request iterator failed", urgent=True)
 """Failure of a call that user code ended with an exception. That exception is raised instead of an RpcError."""
@@ -137,6 +137,16 @@ class Call:
 
             self._source = source = HedgedCall(context.transport, timers, retries, method)
             self.hedging = source.stats
+
+    @property
+    def ended(self) -> bool:
+        """Whether the call has failed or its status was delivered."""
+        return self.state >= _FAILED
+
+    @property
+    def closed(self) -> bool:
+        """Whether :meth:`close` was called."""
+        return self.state is _CLOSED
 
     # --- before the first attempt ----------------------------------------------------------------
 
@@ -277,7 +287,7 @@ class Call:
         """Continue on ``stream``, on which all messages so far have been queued."""
         self.stream = stream
         self.peer = peer
-        if self.state < FAILED:
+        if self.state < _FAILED:
             self.state = _ACTIVE
         self._wake()
 
@@ -310,12 +320,12 @@ class Call:
 
     def expire(self) -> None:
         """Fail the call because its deadline has passed."""
-        if self.state < FAILED:
+        if self.state < _FAILED:
             self.finish(self.deadline_exceeded())
 
     def attempt_expired(self, seconds: float) -> None:
         """Abort the current attempt, which timed out after ``seconds``. It is retried like any other failure."""
-        if self.state >= FAILED or self.state is _BACKOFF:
+        if self.ended or self.state is _BACKOFF:
             return
         stream, failure = self.stream, self.deadline_exceeded(f"there was no answer within {seconds:g} s")
         if stream is None:
@@ -358,7 +368,7 @@ class Call:
         return self._uncommitted(stream) and self._retries_used().eligible(outcome_of(stream.trailers).status)
 
     def _uncommitted(self, stream: CallStream) -> bool:
-        return stream.headers is None and not self.replay.committed and self.state < FAILED
+        return stream.headers is None and not self.replay.committed and self.state < _FAILED
 
     def _retries_used(self) -> RetryState:
         if self._retry_state is None:
@@ -385,7 +395,7 @@ class Call:
     def _back_off(self, status: Status, pushback: float | None) -> bool:
         """Schedule the next attempt if the policy allows one, and return whether it does."""
         retries = self._retries
-        if self.replay.committed or retries.closed or self.state >= FAILED:
+        if self.replay.committed or retries.closed or self.ended:
             return False
         delay = self._retries_used().delay(status, pushback, retries.random)
         if delay is None:
@@ -406,7 +416,7 @@ class Call:
         if self.failure is not None or state is _CLOSED:
             return
         self.failure, self._cause = failure, cause
-        self.state = max(state, FAILED)
+        self.state = max(state, _FAILED)
         if state is _BACKOFF:
             self._retries.remove(self)
         elif state is _PICKING or self.hedging is not None:
@@ -420,7 +430,7 @@ class Call:
 
     def abort(self, error: BaseException) -> bool:
         """Fail the call with an exception from user code. Return False, with no effect, if it has already ended."""
-        if self.state >= FAILED:
+        if self.ended:
             return False
         self.finish(_ABORTED, error)
         return True

@@ -34,7 +34,7 @@ Reply = TypeVar("Reply")
 
 
 @set_module("orbit_net.sync")
-class CallFacts:
+class CallInfo:
     """What is known of a call: nothing of it waits, and all of it stays when the call is over."""
 
     __slots__ = ("_call",)
@@ -67,8 +67,11 @@ class CallFacts:
         self._call.close()
 
 
+CallFacts = CallInfo
+
+
 @set_module("orbit_net.client")
-class UnaryCall(CallFacts, Coroutine[Any, Any, Reply], Generic[Reply]):
+class UnaryCall(CallInfo, Coroutine[Any, Any, Reply], Generic[Reply]):
     """A call with one reply, which is had by awaiting it, once.
 
     It begins when it is awaited, or run as a task: it is a coroutine, as that of an ``async def``. Raises
@@ -144,7 +147,7 @@ def _mark(method: Callable[..., Any]) -> None:
 
 
 @set_module("orbit_net.client")
-class ResponseStream(CallFacts, Generic[Reply]):
+class ResponseStream(CallInfo, Generic[Reply]):
     """The replies of a call, to be iterated over.
 
     The request is sent when the iteration begins, or on entering ``async with``. To leave early, use the block, or call
@@ -237,7 +240,7 @@ class BidiResponseStream(ResponseStream[Reply]):
 
 @set_module("orbit_net.client")
 class CallOptions(TypedDict, total=False):
-    """The keyword arguments of :class:`~orbit_net.client.Stub`, of its ``having()``, and of each method of a stub.
+    """Call options, accepted by :class:`~orbit_net.client.Stub`, its ``with_options()`` and each RPC method.
 
     What a method is not given, or is given as None, is as the stub says.
     """
@@ -274,7 +277,7 @@ def _option(name: str, default: Any = None) -> DeprecatedMember:
         options: Any = {**vars(stub).get("_options", {}), name: value}
         vars(stub)["_options"] = _given(name, options)
 
-    return DeprecatedMember(read, write, use=f"having({name}=...)")
+    return DeprecatedMember(read, write, use=f"with_options({name}=...)")
 
 
 @set_module("orbit_net.client")
@@ -308,17 +311,21 @@ class Stub:
         if "timeout" in self._options:
             self._options["timeout"] = timeout_of(self._options["timeout"])
 
-    def having(self, **options: Unpack[CallOptions]) -> Self:
+    def with_options(self, **options: Unpack[CallOptions]) -> Self:
         """Return the stub with other options, to be used for some calls or for one.
 
         What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
 
         Example::
 
-            await GreeterStub(channel).having(retry=False, wait_for_ready=True).say(Hello(name="Ada"))
+            await GreeterStub(channel).with_options(retry=False, wait_for_ready=True).say(Hello(name="Ada"))
         """
-        _check("having()", options)
+        _check("with_options()", options)
         return type(self)(self.channel, **self._options | options)  # type: ignore[arg-type]
+
+    def having(self, **options: Unpack[CallOptions]) -> Self:
+        """Alias of :meth:`with_options`."""
+        return Stub.with_options(self, **options)
 
     def _call(
         self,

@@ -51,7 +51,7 @@ class Stub:
         self.channel = channel
         self._calls = BlockingStub(cast("AsyncChannel", _Line(channel)), **options)
 
-    def having(self, **options: Unpack[CallOptions]) -> Self:
+    def with_options(self, **options: Unpack[CallOptions]) -> Self:
         """Return the stub with other options, for some calls or for one.
 
         What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
@@ -59,6 +59,10 @@ class Stub:
         stub = copy(self)
         stub._calls = self._calls.having(**options)  # noqa: SLF001 - it is one of these
         return stub
+
+    def having(self, **options: Unpack[CallOptions]) -> Self:
+        """Alias of :meth:`with_options`."""
+        return Stub.with_options(self, **options)
 
     def _unary_unary(
         self,

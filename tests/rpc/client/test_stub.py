@@ -5,6 +5,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
+from orbit_net import client, sync
 from orbit_net.client import ResponseStream
 from orbit_net.errors import EncodeError, LocalProtocolError, RpcError
 from orbit_net.server import current_call
@@ -312,3 +313,25 @@ async def test_a_sender_whose_iterable_leaks_a_cancellation(anyio_backend):
                     pass
         assert await stub.unary(b"x") == b"x"
         await assert_no_leaks(server, channel)
+
+
+def test_standard_names_and_their_aliases():
+    """Each pair is one class, so ``isinstance`` holds under either name."""
+    assert client.CallTally is client.CallStats
+    assert client.HedgeTally is client.HedgingStats
+    assert sync.CallFacts is sync.CallInfo
+
+
+async def test_having_is_not_affected_by_an_rpc_named_with_options():
+    """A generated stub may have shadowed ``with_options`` before the method existed."""
+
+    class Shadowing(EchoStub):
+        def with_options(self, request):
+            raise AssertionError("this is an rpc")
+
+    async with in_memory() as (_, channel, stub):
+        for limited in (stub.with_options(timeout=0), Shadowing(channel).having(timeout=0)):
+            with pytest.raises(RpcError) as raised:
+                await limited.unary(b"x")
+            assert raised.value.status is Status.DEADLINE_EXCEEDED
+        assert await stub.unary(b"x") == b"x"

@@ -77,11 +77,11 @@ class HedgingStats:
 
     __slots__ = ("_parent", "cancelled", "duplicates", "hedges")
 
-    def __init__(self, parent: HedgingStats | None = None) -> None:
+    def __init__(self, whole: HedgingStats | None = None) -> None:
         self.hedges = 0
         self.cancelled = 0
         self.duplicates = 0
-        self._parent = parent
+        self._parent = whole
 
     def add(self, *, hedges: int = 0, cancelled: int = 0, duplicates: int = 0) -> None:
         """Count for the call, and for its channel."""

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._rpc.client.lifecycle import FAILED, CallState
 from orbit_net._rpc.client.response import outcome_of, refusal_of
 from orbit_net._rpc.client.retry.budget import HedgingStats
 from orbit_net._rpc.client.retry.retry import RetryState, read_pushback
@@ -404,7 +403,7 @@ class HedgedCall:
         been woken for news of them and cancelled before it ran, so they are looked at here.
         """
         self._call = call  # which may never have asked for a stream
-        if call.state is CallState.CLOSED:
+        if call.closed:
             self.release()
         elif call.failure is not None:
             self._cancel_pending()
@@ -492,7 +491,7 @@ class HedgedCall:
 
     @property
     def _finished(self) -> bool:
-        return self._decided or self._call.state >= FAILED
+        return self._decided or self._call.ended
 
     def notice(self, attempt: Attempt) -> None:
         """Have somebody look at the attempts. Called by readers and subchannels: decides nothing itself.
