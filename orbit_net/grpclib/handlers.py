@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.backend import block_of_this_task, clock, is_over, running_loop
+from orbit_net._base.aio.backend import block_of_this_task, clock, is_loop_shutdown, running_loop
 from orbit_net.errors import RpcError
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class Handlers:
                 del self._running[running]
                 await running.end()
         except anyio.get_cancelled_exc_class() as error:
-            if not running.forgiven or is_over(error):
+            if not running.forgiven or is_loop_shutdown(error):
                 raise
         except RpcError as error:
             raise GRPCError(error.status, error.message, error.details) from error

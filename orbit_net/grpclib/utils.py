@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
 
-from orbit_net._base.aio.backend import loop_caller, running_loop
+from orbit_net._base.aio.backend import asyncio_module, loop_caller, running_loop
 from orbit_net._base.fork import reset_signal_in_child
 
 if TYPE_CHECKING:
@@ -114,4 +114,4 @@ def _current_loop() -> Any:
     try:
         return running_loop()
     except RuntimeError:
-        return sys.modules["asyncio"].get_event_loop()
+        return asyncio_module().get_event_loop()

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import math
-import sys
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.aio.backend import running_loop, trio_mock_clock, trio_module
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
@@ -106,11 +104,11 @@ def _stopped_by(now: Callable[[], float]) -> Iterator[None]:
 
 def _clock_of_trio() -> Any:
     """Return the clock of the trio that runs, which can jump: its own cannot, and is replaced for good."""
-    lowlevel = sys.modules["trio"].lowlevel  # it runs, so somebody has imported it
+    lowlevel = trio_module().lowlevel
     clock = lowlevel.current_clock()
     if hasattr(clock, "autojump_threshold"):
         return clock
-    jumping = import_module("trio.testing").MockClock(rate=1)
+    jumping = trio_mock_clock()
     jumping.jump(clock.current_time() - jumping.current_time())  # deadlines that were set before stay where they are
     # trio takes a clock only when it starts, which is not where a test begins: runners of tests start it.
     lowlevel.current_task()._runner.clock = jumping  # noqa: SLF001

@@ -1,6 +1,8 @@
-"""What the event loop that runs now does best itself: its clock, its wake-ups, calls from other threads.
+"""The asyncio and trio backends: the only module that imports either, and it does so on first use.
 
-anyio finds out anew each time which loop that is; who asks often asks here once.
+anyio detects the running event loop on every call. Hot paths get the loop's native clock, wake-ups and task spawning
+from here once instead. The private attributes used here are listed and tested in
+``tests/base/test_private_attributes.py``.
 """
 
 from __future__ import annotations
@@ -20,10 +22,40 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
 
-def loop_caller() -> Callable[..., object]:
-    """Return a function that other threads may call: it has the running event loop call another one, and returns.
+def asyncio_module() -> Any:
+    """Import and return :mod:`asyncio`. A program that runs on trio does not pay for the import."""
+    import asyncio  # noqa: PLC0415
 
-    What is called has no task. Raises :class:`RuntimeError` when the loop has ended.
+    return asyncio
+
+
+def trio_module() -> Any:
+    """Import and return :mod:`trio`, which is an optional dependency."""
+    import trio  # noqa: PLC0415
+
+    return trio
+
+
+def trio_mock_clock() -> Any:
+    """Return a new trio clock that runs in real time and can also jump."""
+    from trio.testing import MockClock  # noqa: PLC0415
+
+    return MockClock(rate=1)
+
+
+def _is_asyncio(loop: Any) -> bool:
+    return hasattr(loop, "create_task")
+
+
+def _running_asyncio() -> Any:
+    """Return this thread's running asyncio loop, or None. Works in callbacks too, and never imports asyncio."""
+    return asyncio_module()._get_running_loop() if "asyncio" in sys.modules else None  # noqa: SLF001
+
+
+def loop_caller() -> Callable[..., object]:
+    """Return a thread-safe function that schedules a callback on the running event loop, outside any task.
+
+    That function raises :class:`RuntimeError` once the loop has closed.
     """
     return _caller_of(running_loop())
 
@@ -34,39 +66,35 @@ def _caller_of(loop: Any) -> Callable[..., object]:
 
 
 def clock(loop: Any = None) -> Callable[[], float]:
-    """Return the clock of ``loop``, or of the event loop that runs now.
-
-    :func:`anyio.current_time` finds out anew each time which loop that is, which takes several times as long as to ask
-    it.
-    """
+    """Return the clock of ``loop`` (default: the running loop). Several times faster than ``anyio.current_time``."""
     loop = loop or running_loop()
-    if hasattr(loop, "call_soon_threadsafe"):
-        return lambda: loop.time()  # and not the method as it is now: virtual time replaces it
-    clock: Callable[[], float] = sys.modules["trio"].current_time  # trio runs, so somebody has imported it
+    if _is_asyncio(loop):
+        return lambda: loop.time()  # not the bound method: virtual time replaces it
+    clock: Callable[[], float] = trio_module().current_time
     return clock
 
 
 class Wakeup(Protocol):
-    """An event that one task waits for, once."""
+    """A one-shot event with a single waiter."""
 
     def set(self) -> None:
-        """Wake it. Does not block."""
+        """Wake the waiter. Does not block."""
 
     def wait(self) -> Awaitable[object]:
-        """Wait; to be called at once after it was made."""
+        """Wait for :meth:`set`. Call it right after creating the event."""
 
 
 def wakeups(loop: Any = None) -> Callable[[], Wakeup]:
-    """Return what makes the cheapest :class:`Wakeup` of ``loop``, or of the event loop that runs now."""
+    """Return a factory for the cheapest :class:`Wakeup` of ``loop`` (default: the running loop)."""
     create_future = getattr(loop or running_loop(), "create_future", None)
     if create_future is None:
-        event: Callable[[], Wakeup] = sys.modules["trio"].Event
+        event: Callable[[], Wakeup] = trio_module().Event
         return event
     return partial(_Future, create_future)
 
 
 class _Future:
-    """A future of asyncio's: its events are made for many tasks, and take three times as long."""
+    """A :class:`Wakeup` on an asyncio future. ``asyncio.Event`` supports many waiters and is three times slower."""
 
     __slots__ = ("_future",)
 
@@ -86,20 +114,19 @@ def running_loop() -> Any:
     try:
         token = anyio.lowlevel.current_token()
     except RuntimeError:
-        # anyio knows asyncio by its task, which a callback has not.
-        loop = sys.modules["asyncio"]._get_running_loop() if "asyncio" in sys.modules else None  # noqa: SLF001
+        loop = _running_asyncio()  # anyio detects asyncio by the current task, and a callback has none
         if loop is None:
             raise
         return loop
-    return getattr(token, "native_token", token)  # the loop itself before anyio 4.11
+    return token.native_token
 
 
 def is_main_task() -> bool:
     """Return whether the current task is the one that ``asyncio.run``, ``anyio.run`` or ``trio.run`` was given."""
-    if not hasattr(running_loop(), "create_task"):
-        return anyio.get_current_task().parent_id == id(sys.modules["trio"].lowlevel.current_root_task())
+    if not _is_asyncio(running_loop()):
+        return anyio.get_current_task().parent_id == id(trio_module().lowlevel.current_root_task())
     # asyncio has no function for this, but a task runs on the stack of the call Runner.run(coro) that drives its loop.
-    run = sys.modules["asyncio"].Runner.run.__code__
+    run = asyncio_module().Runner.run.__code__
     frame = inspect.currentframe()
     while frame is not None and frame.f_code is not run:
         frame = frame.f_back
@@ -110,43 +137,45 @@ def is_default_interrupt_handler(handler: object) -> bool:
     """Return whether a SIGINT handler is Python's, or the substitute that ``asyncio.run`` or ``trio.run`` installs."""
     if handler is signal.default_int_handler:
         return True
-    if hasattr(running_loop(), "create_task"):
+    if _is_asyncio(running_loop()):
         owner = getattr(handler.func if isinstance(handler, partial) else handler, "__self__", None)
-        return isinstance(owner, sys.modules["asyncio"].Runner)
+        return isinstance(owner, asyncio_module().Runner)
     # The only other handlers that trio installs are those of a signal receiver, which is the program's own.
     package = (getattr(handler, "__module__", None) or "").partition(".")[0]
     return package == "trio" and "open_signal_receiver" not in getattr(handler, "__qualname__", "")
 
 
-class Home:
-    """An event loop, with what it does best, for those that live in it; :func:`home` gives that which runs."""
+class Backend:
+    """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
     __slots__ = ("_loop", "_running", "call_at", "clock", "new_scope", "new_wakeup", "spawn")
 
     def __init__(self) -> None:
         loop = self._loop = running_loop()
-        self._running: Callable[[], Any] = _running_trio
-        if hasattr(loop, "create_task"):  # every call asks, and this answers without a step of Python
-            self._running = sys.modules["asyncio"]._get_running_loop  # noqa: SLF001 - it is documented
+        self._running: Callable[[], Any]
+        if _is_asyncio(loop):
+            self._running = asyncio_module()._get_running_loop  # noqa: SLF001 - a C function; every call uses it
+        else:
+            self._running = partial(_token_or_none, trio_module().lowlevel.current_trio_token)
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
-        """Has a function called at a time, outside of any task; returns what can be cancelled. None on trio."""
+        """Schedules a callback outside any task and returns a cancellable handle. None on trio."""
         self.new_scope = type(anyio.CancelScope())
         self.new_wakeup = wakeups(loop)
         self.spawn = spawner(loop)
 
     def is_here(self) -> bool:
-        """Whether it is the one that runs now."""
+        """Return whether this event loop is running in the current thread."""
         return self._running() is self._loop
 
     def is_elsewhere(self) -> bool:
-        """Whether another event loop runs now, in which this one's tasks do not. False where none runs at all."""
+        """Return whether a different event loop is running in the current thread."""
         return not self.is_here() and _any_runs()
 
     def call(self, function: Callable[[], object]) -> None:
-        """Call it here if this event loop runs here, else have that call it, as soon as it runs; never if it has ended.
+        """Call ``function()`` on this event loop: directly if it is the running one, else as a callback.
 
-        May come from any thread.
+        Thread-safe. No effect if the loop has closed.
         """
         if self.is_here():
             function()
@@ -154,7 +183,7 @@ class Home:
             _caller_of(self._loop)(function)
 
     def has_ended(self) -> bool:
-        """Whether nothing will ever run in it again."""
+        """Return whether this event loop has closed."""
         if self.is_here():
             return False
         if hasattr(self._loop, "is_closed"):
@@ -167,21 +196,20 @@ class Home:
         return False
 
 
-_last: Home | None = None
+_last: Backend | None = None
 
 
-def home() -> Home:
-    """Return the event loop that runs now. It is looked at once, and most programs have one."""
+def current_backend() -> Backend:
+    """Return the backend of the running event loop. The last one is cached, since most programs have one loop."""
     global _last
     here = _last
     if here is None or not here.is_here():
-        here = _last = Home()
+        here = _last = Backend()
     return here
 
 
 class LoneSignal:
-    """A :class:`orbit_net._base.aio.tasks.Signal` for which one task waits at a time: a third of the time, and of
-    the memory."""
+    """A :class:`~orbit_net._base.aio.tasks.Signal` for a single waiter, at a third of the time and memory."""
 
     __slots__ = ("_wakeup",)
 
@@ -189,21 +217,21 @@ class LoneSignal:
         self._wakeup: Wakeup | None = None
 
     def set(self) -> None:
-        """Wake the task, if it waits now. Does not block."""
+        """Wake the waiting task, if any. Does not block."""
         wakeup = self._wakeup
         if wakeup is not None:
             self._wakeup = None
             wakeup.set()
 
     def wait(self) -> Awaitable[object]:
-        """Wait for the next :meth:`set`, and look again then."""
-        wakeup = self._wakeup = home().new_wakeup()
+        """Wait for the next :meth:`set`. Check the condition again afterwards."""
+        wakeup = self._wakeup = current_backend().new_wakeup()
         return wakeup.wait()
 
 
-def _running_trio() -> Any:
+def _token_or_none(current_token: Callable[[], Any]) -> Any:
     try:
-        return sys.modules["trio"].lowlevel.current_trio_token()
+        return current_token()
     except RuntimeError:
         return None
 
@@ -217,19 +245,19 @@ def _any_runs() -> bool:
 
 
 def spawner(loop: Any = None) -> Callable[..., object]:
-    """Return what runs ``task(*args)`` in the background of ``loop``, or of the event loop that runs now.
+    """Return a function that runs ``task(*args)`` in the background on ``loop`` (default: the running loop).
 
-    It is a child of no other task, and has the context of whoever starts it. What is returned has to be kept for as
-    long as the task runs; the task must raise nothing but its cancellation.
+    The task has no parent and inherits the caller's context. Keep the returned handle while the task runs. The task
+    must raise nothing but its cancellation.
     """
     loop = loop or running_loop()
-    if hasattr(loop, "create_task"):
+    if _is_asyncio(loop):
 
         def create(task: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> object:
             return loop.create_task(task(*args))
 
         return create
-    spawn = sys.modules["trio"].lowlevel.spawn_system_task
+    spawn = trio_module().lowlevel.spawn_system_task
 
     def spawn_with_context(task: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> object:
         return spawn(task, *args, context=copy_context())
@@ -237,37 +265,65 @@ def spawner(loop: Any = None) -> Callable[..., object]:
     return spawn_with_context
 
 
-def is_over(error: BaseException) -> bool:
-    """Whether ``error`` has ended this task because asyncio's loop ends, which cancels all tasks without a scope."""
-    asyncio = sys.modules.get("asyncio")
-    if asyncio is None or not isinstance(error, asyncio.CancelledError):
+def is_loop_shutdown(error: BaseException) -> bool:
+    """Return whether ``error`` is a native cancellation of this task, as asyncio sends to all tasks at shutdown."""
+    if _running_asyncio() is None:
         return False
+    asyncio = asyncio_module()
     task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
+    return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
+
+
+def mark_coroutine_function(function: Any) -> None:
+    """Make a plain function that returns an awaitable count as a coroutine function, for ``unittest.mock``."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    elif "asyncio" in sys.modules:  # only asyncio reads this mark: do not import it just to set one
+        function._is_coroutine = asyncio_module().coroutines._is_coroutine  # noqa: SLF001
+
+
+def detach_asyncio() -> tuple[Any, Any]:
+    """Clear this thread's running asyncio loop and current task, and return them for :func:`attach_asyncio`."""
+    loop, task = _running_asyncio(), None
+    if loop is not None:
+        asyncio = asyncio_module()
+        task = asyncio.current_task(loop)
+        if task is not None:
+            asyncio._leave_task(loop, task)  # noqa: SLF001
+        asyncio._set_running_loop(None)  # noqa: SLF001
+    return loop, task
+
+
+def attach_asyncio(loop: Any, task: Any) -> None:
+    """Set this thread's running asyncio loop and current task. Either may be None."""
+    asyncio = asyncio_module()
+    asyncio._set_running_loop(loop)  # noqa: SLF001
+    if task is not None:
+        asyncio._enter_task(loop, task)  # noqa: SLF001
 
 
 class Block(Protocol):
-    """What this task does from now on, and can be interrupted from elsewhere."""
+    """A region of one task that other tasks can interrupt."""
 
     def interrupt(self) -> None:
-        """Cancel what the task waits for in the block. Does not block."""
+        """Cancel whatever the task awaits inside the block. Does not block."""
 
     async def leave(self) -> bool:
-        """End the block: that the task was interrupted is forgotten. False if that is not possible from here."""
+        """Exit the block and absorb its interruption. Return False if it cannot be exited from here."""
 
 
 def block_of_this_task() -> Block:
-    """Begin a block of this task."""
-    return _Interruptible() if hasattr(running_loop(), "create_task") else _Scope()
+    """Enter an interruptible block in the current task."""
+    return _AsyncioBlock() if _is_asyncio(running_loop()) else _TrioBlock()
 
 
-class _Interruptible:
-    """On asyncio nothing is held: a block may be left in another task than it was entered in, as fixtures are."""
+class _AsyncioBlock:
+    """Holds no cancel scope, so another task may exit the block, as happens in test fixtures."""
 
     __slots__ = ("_interrupted", "_task")
 
     def __init__(self) -> None:
-        self._task = sys.modules["asyncio"].current_task()
+        self._task = asyncio_module().current_task()
         self._interrupted = False
 
     def interrupt(self) -> None:
@@ -277,31 +333,31 @@ class _Interruptible:
 
     async def leave(self) -> bool:
         if self._interrupted:
-            with suppress(anyio.get_cancelled_exc_class()):  # it may be still to come
+            with suppress(anyio.get_cancelled_exc_class()):  # the cancellation may still be pending
                 await anyio.lowlevel.checkpoint()
             self._task.uncancel()
         return True
 
 
-class _Scope:
-    """Trio cancels scopes only, which the task that has entered them must exit, the innermost first."""
+class _TrioBlock:
+    """Holds a cancel scope, which only the entering task can exit, and only while it is the innermost one."""
 
     __slots__ = ("_nesting", "_scope", "_task")
 
     def __init__(self) -> None:
-        self._task = sys.modules["trio"].lowlevel.current_task()
+        self._task = trio_module().lowlevel.current_task()
         self._scope = anyio.CancelScope()
         self._scope.__enter__()
         self._nesting = self._innermost()
 
     def _innermost(self) -> object:
-        return getattr(self._task, "_cancel_status", None)  # trio has no public way to ask
+        return getattr(self._task, "_cancel_status", None)  # trio has no public accessor
 
     def interrupt(self) -> None:
         self._scope.cancel()
 
     async def leave(self) -> bool:
-        if self._task is not sys.modules["trio"].lowlevel.current_task() or self._innermost() is not self._nesting:
+        if self._task is not trio_module().lowlevel.current_task() or self._innermost() is not self._nesting:
             return False
         self._scope.__exit__(None, None, None)
         return True

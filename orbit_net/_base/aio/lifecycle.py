@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Openable:
         :meth:`aclose` waits for the end. What fails in the background is logged. No effect where no event loop runs.
         """
         with suppress(RuntimeError):
-            spawn = home().spawn
+            spawn = current_backend().spawn
             ending = _End()
             ending.task = spawn(ending.run, self)
 

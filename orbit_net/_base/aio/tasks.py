@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import block_of_this_task, home
+from orbit_net._base.aio.backend import block_of_this_task, current_backend
 from orbit_net._base.aio.lifecycle import Openable, begin_anew, entered_twice, opened_elsewhere, whole_of
 from orbit_net._base.aio.user_errors import reraise_fatal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
-    from orbit_net._base.aio.backend import Block, Home
+    from orbit_net._base.aio.backend import Backend, Block
     from orbit_net._base.aio.lifecycle import RootResource
 
 __all__ = [
@@ -49,12 +49,12 @@ class TaskOwner(Openable):
 
     __slots__ = (
         "_alone",
+        "_backend",
         "_block",
         "_cut",
         "_ended",
         "_escaped",
         "_finishing",
-        "_home",
         "_kind",
         "_new_scope",
         "_opened",
@@ -67,7 +67,7 @@ class TaskOwner(Openable):
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
-        self._home: Home | None = None
+        self._backend: Backend | None = None
         self._whole: RootResource | None = None
         self._block: Block | None = None
         self._opened = self._running = self._stopping = self._cut = False
@@ -104,7 +104,7 @@ class TaskOwner(Openable):
 
         If its own has ended, it is closed, and its tasks are no more than notes.
         """
-        home = self._home
+        home = self._backend
         if home is None or home.is_here():
             return
         if home.has_ended():
@@ -116,7 +116,7 @@ class TaskOwner(Openable):
     async def open(self) -> Self:
         """Begin; raises :class:`ConfigurationError` the second time."""
         self.check_new()
-        here = self._home = home()
+        here = self._backend = current_backend()
         self._spawn, self._new_scope = here.spawn, here.new_scope
         self._whole = whole_of(self._kind)
         if self._whole.entered:
@@ -213,10 +213,10 @@ class TaskOwner(Openable):
 
     def call(self, function: Callable[[], object]) -> None:
         """Call what ends or begins something, in the event loop of the tasks; from any thread, and where none runs."""
-        if self._home is None:
+        if self._backend is None:
             function()
         else:
-            self._home.call(function)
+            self._backend.call(function)
 
     def interrupt(self, error: BaseException) -> None:
         """End the block, and have ``error`` leave it; the first one counts. Does not block."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._base.aio.backend import LoneSignal, home
+from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import write_json
@@ -314,7 +314,7 @@ class Activation:
 
     async def _run_turns(self) -> None:
         mailbox, turns = self._mailbox, self._mailbox.turns
-        leased, current_time = self._claim is not None, home().clock
+        leased, current_time = self._claim is not None, current_backend().clock
         now = current_time()
         # Whoever comes while nobody waits is not late: for that one turn the time is the one at which it became quiet.
         while True:

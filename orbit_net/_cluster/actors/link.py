@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.log.rate_limit import LogRateLimiter
@@ -87,7 +87,7 @@ class LinkStream:
         return reason
 
     async def _send(self, stream: ClientStream[Any, Any], write: Callable[[WireMessage], Any]) -> None:
-        now = home().clock
+        now = current_backend().clock
         try:
             while True:
                 while self._in_flight.forsaken:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.backend import LoneSignal, home
+from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.memory_quota import footprint
@@ -222,7 +222,7 @@ class Session:
         self._work = LoneSignal()
         self._room = LoneSignal()
         self._reading: anyio.CancelScope | None = None
-        self._now = home().clock
+        self._now = current_backend().clock
         self._finishing = False
         self._ended = False
         self._unpaid = 0

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.timer import Timer
 from orbit_net._base.lru import BoundedDict
@@ -547,7 +547,7 @@ class ExchangePool:
             targets,
             message,
             take,
-            now=home().clock(),
+            now=current_backend().clock(),
             timeout=timeout,
             attempt_timeout=min(timeout, self._pool.config.request_timeout),
             call=self._call,

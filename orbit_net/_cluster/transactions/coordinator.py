@@ -13,7 +13,7 @@ from uuid import uuid4
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Openable
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.deprecation import renamed_keywords
@@ -451,7 +451,7 @@ class TransactionCoordinator(Openable):
             now_ms=now_ms,
             random=self._random,
         )
-        self._core.begin(identity, home().clock(), votes)
+        self._core.begin(identity, current_backend().clock(), votes)
         self._driver.nudge()
         if observed.transactions is not None:
             from orbit_net._cluster.transactions.phase_stats import emit_begin  # noqa: PLC0415 - loaded only when observed
@@ -488,7 +488,7 @@ class TransactionCoordinator(Openable):
     async def _commit(self, transaction_id: TransactionId) -> Waiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
         self._check()
-        step = self._core.commit(transaction_id, home().clock())
+        step = self._core.commit(transaction_id, current_backend().clock())
         waiter = self._waiters[transaction_id] = Waiter(transaction_id)
         if observed.transactions is not None:
             self._emit("prepare", transaction_id)
@@ -498,7 +498,7 @@ class TransactionCoordinator(Openable):
             votes = self.config.lock_timeout + self._core.transactions[transaction_id].timeout
             with anyio.move_on_after(votes + completion) as limit:
                 await waiter.decided.wait()
-                limit.deadline = min(limit.deadline, home().clock() + completion)
+                limit.deadline = min(limit.deadline, current_backend().clock() + completion)
                 await waiter.finished.wait()
             if not waiter.decided.is_set():
                 # The core times out by itself unless the process was paused, so abort here. If it has already decided,
@@ -655,7 +655,7 @@ class TransactionCoordinator(Openable):
             # The caller waits for one round of Aborts, so that its next transaction does not hit their locks.
             # Unreachable participants are retried in the background.
             waiter.finished.set()
-        now = home().clock()
+        now = current_backend().clock()
         for target, delivery in result.deliveries.items():
             if isinstance(delivery.reply, (Vote, Acknowledge)):
                 self._take(partial(self._answered, delivery.reply, outgoing.node, now))

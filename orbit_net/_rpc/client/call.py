@@ -14,7 +14,7 @@ import anyio
 import anyio.lowlevel
 from multidict import MultiDict
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import is_cancelled, is_silent, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
@@ -606,7 +606,7 @@ class RequestSender:
     def __init__(self, stream: ClientStream[Any, Any], messages: Iterable[Any] | AsyncIterable[Any]) -> None:
         self._stream = stream
         self._messages = messages
-        self._home = home()
+        self._home = current_backend()
         self._scope = anyio.CancelScope()
         self._done = anyio.Event()
         self._stopped = False

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import inspect
-import sys
-from collections.abc import AsyncIterable, Callable, Coroutine, Generator, Iterable, Mapping
+from collections.abc import AsyncIterable, Coroutine, Generator, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypedDict, TypeVar, overload
 
 from grpclib.const import Cardinality
 
+from orbit_net._base.aio.backend import mark_coroutine_function
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, remaining, timeout_of
@@ -135,15 +135,7 @@ def mark_as_awaited(methods: Mapping[str, Any]) -> None:
     """
     for method in methods.values():
         if inspect.isfunction(method) and str(method.__annotations__.get("return", "")).startswith("UnaryCall["):
-            _mark(method)
-
-
-def _mark(method: Callable[..., Any]) -> None:
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(method)
-    # Before Python 3.12 the mark is asyncio's; whoever asks for it has imported that.
-    elif (coroutines := sys.modules.get("asyncio.coroutines")) is not None:
-        method._is_coroutine = coroutines._is_coroutine  # type: ignore[attr-defined]  # noqa: SLF001
+            mark_coroutine_function(method)
 
 
 @set_module("orbit_net.client")

@@ -16,7 +16,7 @@ from grpclib.metadata import Deadline
 from h2.errors import ErrorCodes
 from multidict import MultiDict, MultiDictProxy
 
-from orbit_net._base.aio.backend import is_over
+from orbit_net._base.aio.backend import is_loop_shutdown
 from orbit_net._base.aio.user_errors import is_silent, reraise_fatal
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.observe.topics import observed, stopwatch
@@ -335,7 +335,7 @@ class ResponseWriter(Hooked, LoadRecorder, Generic[Reply]):
             text = "the handler of %s failed"
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 text = "the handler of %s let a foreign cancellation escape"
-            if not is_over(error):  # the event loop cancels the handler, maybe before the connection that ends it
+            if not is_loop_shutdown(error):  # the handler may be cancelled before its connection
                 _log.error(text, self.method, exc_info=error)
             await self._answer_status(Status.UNKNOWN, HIDDEN)
             return

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 import anyio
 import anyio.from_thread
 
-from orbit_net._base.aio.backend import is_over
+from orbit_net._base.aio.backend import is_loop_shutdown
 from orbit_net._rpc.deadline import inherited_deadline
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class Operation(Generic[Result]):
             with self._scope:
                 self._result = await self._function(*self._args)
         except BaseException as error:  # noqa: BLE001 - see above
-            if is_over(error):
+            if is_loop_shutdown(error):
                 return False
             self._error = error
         return True

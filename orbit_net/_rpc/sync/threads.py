@@ -18,13 +18,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
 
-_TURN: Final = 0.1
-"""Seconds that the main thread waits in one go. Ctrl-C interrupts a wait for a lock, but not one that begins at the
-same moment, and none on Windows: there it is noticed between two turns."""
+_WAIT_SLICE: Final = 0.1
+"""Seconds per lock wait in the main thread. Ctrl-C does not interrupt a wait that starts at the same moment, or any
+wait on Windows; it is then noticed between two waits.
+"""
 _POLL: Final = 0.002
 """Seconds between two checks by a greenlet that waits for a native thread."""
 _MAX_WORKERS: Final = 32
@@ -69,15 +72,15 @@ class Threads:
             while not lock.acquire(blocking=False):
                 time.sleep(_POLL)
             return
-        turn = _TURN if self.get_ident() == threading.main_thread().ident else -1  # the others get no signals
-        while not lock.acquire(timeout=turn):
+        timeout = _WAIT_SLICE if self.get_ident() == threading.main_thread().ident else -1  # signals go to main only
+        while not lock.acquire(timeout=timeout):
             pass
 
     def run_loop(self, main: Callable[[], Awaitable[None]]) -> None:
         """Run ``main()`` on a new asyncio event loop in this thread."""
 
         async def with_executor() -> None:
-            sys.modules["asyncio"].get_running_loop().set_default_executor(_Executor(self._start))
+            running_loop().set_default_executor(_Executor(self._start))
             await main()
 
         if not self._green:
@@ -110,7 +113,7 @@ class Threads:
                         self._never.acquire()
 
         selector.select = hidden_select  # type: ignore[method-assign]
-        return sys.modules["asyncio"].SelectorEventLoop(selector)
+        return asyncio_module().SelectorEventLoop(selector)
 
 
 class _LoopState:
@@ -120,23 +123,13 @@ class _LoopState:
         self._take()
 
     def _take(self) -> None:
-        asyncio = sys.modules.get("asyncio")
         self._hooks = sys.get_asyncgen_hooks()
-        self._loop = asyncio._get_running_loop() if asyncio else None  # noqa: SLF001 - for event loop authors
-        self._task = None
-        if asyncio and self._loop is not None:
-            self._task = asyncio.current_task(self._loop)
-            if self._task is not None:
-                asyncio._leave_task(self._loop, self._task)  # noqa: SLF001 - likewise
-            asyncio._set_running_loop(None)  # noqa: SLF001 - likewise
+        self._loop, self._task = detach_asyncio()
 
     def restore(self) -> None:
         """Give the state back to the thread."""
-        asyncio = sys.modules["asyncio"]
         sys.set_asyncgen_hooks(*self._hooks)
-        asyncio._set_running_loop(self._loop)  # noqa: SLF001 - likewise
-        if self._task is not None:
-            asyncio._enter_task(self._loop, self._task)  # noqa: SLF001 - likewise
+        attach_asyncio(self._loop, self._task)
 
     @contextmanager
     def restored(self) -> Iterator[None]:

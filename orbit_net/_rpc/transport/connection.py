@@ -18,7 +18,7 @@ import anyio
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
-from orbit_net._base.aio.backend import clock, is_over
+from orbit_net._base.aio.backend import clock, is_loop_shutdown
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
@@ -274,7 +274,7 @@ class Connection:
                     await self._over.wait()
         except BaseException as error:  # noqa: BLE001 - a defect of ours, or of a user's byte stream, ends this alone
             reraise_fatal(error)
-            if not is_over(error):
+            if not is_loop_shutdown(error):
                 _log.exception("internal error in %r", self)
             self.error = InternalError(f"the connection failed: {shown(error)}")
         finally:
@@ -429,7 +429,7 @@ class Connection:
             self._read_scope.cancel()
         except anyio.get_cancelled_exc_class() as error:
             reraise_fatal(error)
-            if not is_over(error):  # it comes from the byte stream, and would end this task alone
+            if not is_loop_shutdown(error):  # it comes from the byte stream, and would end this task alone
                 raise InternalError("writing was cancelled by the byte stream") from error
         finally:
             if not rests:

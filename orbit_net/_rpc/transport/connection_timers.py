@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.bdp import BandwidthEstimator
 from orbit_net._rpc.http2.connection_age import ConnectionAge, LifeSettings
@@ -128,7 +128,7 @@ class ConnectionTimers:
 
     async def run(self) -> None:
         """Act whenever something is due, until cancelled, or until the connection rests."""
-        here = home()
+        here = current_backend()
         due, new_wakeup = self._due_at, here.new_wakeup
         if due is None:
             due = self._due(self._last_call_at, calls=False)

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.backend import home
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.lifecycle import opened_elsewhere
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._base.aio.backend import Home, Wakeup
+    from orbit_net._base.aio.backend import Backend, Wakeup
 
 
 class Expiring(Protocol):
@@ -47,7 +47,17 @@ class Timers:
     follows the calls that are really open.
     """
 
-    __slots__ = ("_changed", "_heap", "_home", "_live", "_order", "_sleeping_until", "new_scope", "new_wakeup", "now")
+    __slots__ = (
+        "_backend",
+        "_changed",
+        "_heap",
+        "_live",
+        "_order",
+        "_sleeping_until",
+        "new_scope",
+        "new_wakeup",
+        "now",
+    )
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = anyio.current_time
@@ -56,7 +66,7 @@ class Timers:
         """Makes a cancel scope, for what has to wait itself."""
         self.new_wakeup: Callable[[], Wakeup] = anyio.Event
         """Makes what one task waits for. Until :meth:`run`, all three find out anew which event loop runs."""
-        self._home: Home | None = None
+        self._backend: Backend | None = None
         self._heap: list[Timer] = []
         self._live = 0
         self._order = count()
@@ -78,7 +88,7 @@ class Timers:
 
     def check_home(self, kind: str) -> None:
         """Raise :class:`ConfigurationError` in another event loop, where no time passes for what has these timers."""
-        if self._home is not None and not self._home.is_here():
+        if self._backend is not None and not self._backend.is_here():
             raise opened_elsewhere(kind)
 
     def cancel(self, timer: Timer) -> None:
@@ -95,7 +105,7 @@ class Timers:
 
     async def run(self) -> None:
         """Wait and expire, until cancelled."""
-        here = self._home = home()
+        here = self._backend = current_backend()
         self.now, self.new_scope, self.new_wakeup = here.clock, here.new_scope, here.new_wakeup
         try:
             while True:

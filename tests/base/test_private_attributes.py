@@ -1,0 +1,215 @@
+"""Every private attribute of another library that the package relies on, each with a probe of what we expect of it."""
+
+import argparse
+import ast
+import asyncio
+import inspect
+import os
+import re
+import sys
+import threading
+from enum import Enum
+from pathlib import Path
+
+import anyio
+import anyio.abc
+import betterproto2
+import grpclib.client
+import grpclib.events
+import pytest
+
+import orbit_net
+from orbit_net.details import ErrorInfo
+
+PROBES = {}
+"""The probe of each attribute name."""
+
+
+def relies_on(*names):
+    def register(probe):
+        PROBES.update(dict.fromkeys(names, probe))
+        return probe
+
+    return register
+
+
+@relies_on("_get_running_loop", "_set_running_loop", "_enter_task", "_leave_task")
+def test_asyncio_thread_state():
+    """_base/aio/backend.py: detects the loop in callbacks, and swaps it between greenlets."""
+
+    async def main():
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert asyncio._get_running_loop() is loop
+        asyncio._leave_task(loop, task)
+        asyncio._set_running_loop(None)
+        detached = asyncio._get_running_loop()
+        asyncio._set_running_loop(loop)
+        left = asyncio.current_task()
+        asyncio._enter_task(loop, task)
+        assert (detached, left, asyncio.current_task()) == (None, None, task)
+
+    asyncio.run(main())
+
+
+def test_asyncio_runner_frame():
+    """_base/aio/backend.py: finds the main task in the local variable ``coro`` of ``Runner.run``."""
+    assert "coro" in asyncio.Runner.run.__code__.co_varnames
+
+
+@relies_on("_is_coroutine")
+def test_coroutine_mark():
+    """_base/aio/backend.py: marks stub methods on Python 3.11, which has no public function for it."""
+
+    def function():
+        pass
+
+    if sys.version_info < (3, 12):
+        function._is_coroutine = asyncio.coroutines._is_coroutine
+        assert asyncio.iscoroutinefunction(function)
+
+
+@relies_on("_selector", "_clock_resolution")
+def test_asyncio_selector_loop():
+    """testing/clock.py: virtual time replaces the selector's wait and the loop's timer tolerance."""
+    loop = asyncio.SelectorEventLoop()
+    try:
+        assert loop._selector.select(0) == []
+        assert isinstance(loop._clock_resolution, float)
+    finally:
+        loop.close()
+
+
+@relies_on("_cancel_status", "_runner")
+def test_trio_task():
+    """_base/aio/backend.py identifies the innermost cancel scope; testing/clock.py replaces the clock."""
+    import trio
+
+    async def main():
+        task = trio.lowlevel.current_task()
+        outer = task._cancel_status
+        with anyio.CancelScope():
+            assert task._cancel_status is not outer
+        assert task._cancel_status is outer
+        assert task._runner.clock is trio.lowlevel.current_clock()
+
+    trio.run(main)
+
+
+@relies_on("_at_fork_reinit")
+@pytest.mark.parametrize("make", [threading.Lock, threading.RLock])
+def test_lock_reset(make):
+    """_base/fork.py and telemetry/multiprocess.py: free a lock in a forked child."""
+    lock = make()
+    lock.acquire()
+    lock._at_fork_reinit()
+    with pytest.raises(RuntimeError):
+        lock.release()
+
+
+@relies_on("_register_atexit", "_getframe", "_exit")
+def test_interpreter_hooks():
+    """_rpc/sync/loop_thread.py starts its thread before exit; _base/deprecation.py finds the caller's frame."""
+    assert callable(threading._register_atexit)
+    assert callable(os._exit)
+    assert sys._getframe().f_code.co_name == "test_interpreter_hooks"
+
+
+@relies_on("_actions")
+def test_argparse_actions():
+    """_tools/cli/plain.py: lists the options of a command."""
+    parser = argparse.ArgumentParser(add_help=False)
+    action = parser.add_argument("--flag")
+    assert parser._actions == [action]
+
+
+@relies_on("_value_", "_missing_")
+def test_enum_hooks():
+    """Hot paths read a member's value directly; _rpc/codec/runtime.py makes members for unknown numbers."""
+
+    class Colour(betterproto2.Enum):
+        RED = 0
+
+    assert Enum("Plain", {"ONE": 1}).ONE._value_ == 1
+    assert Colour._missing_(7) == 7
+
+
+@relies_on("_unknown_fields")
+def test_betterproto2_unknown_fields():
+    """_rpc/codec and _cluster/keyspace/watch_stream.py: read and write a message's unknown fields."""
+    message = ErrorInfo.parse(b"\x78\x01")
+    assert message._unknown_fields == b"\x78\x01"
+    message._unknown_fields = b"\x78\x02"
+    assert bytes(message) == b"\x78\x02"
+
+
+@relies_on("_unary_stream", "_stream_unary", "_stream_stream")
+def test_betterproto2_stub_methods():
+    """_rpc/client/betterproto_compat.py: wraps the streaming methods of betterproto2's stub base class."""
+    from betterproto2.grpclib import ServiceStub
+
+    for name in ("_unary_stream", "_stream_unary", "_stream_stream"):
+        assert getattr(ServiceStub, name).__code__.co_varnames[:2] == ("self", "route")
+
+
+@relies_on("_listeners", "_DispatchServerEvents", "_DispatchChannelEvents")
+@pytest.mark.parametrize("name", ["_DispatchServerEvents", "_DispatchChannelEvents"])
+def test_grpclib_listeners(name):
+    """Servers and channels skip event dispatch while this mapping is empty."""
+    dispatch = getattr(grpclib.events, name)()
+    listeners = dispatch._listeners
+    assert not listeners
+    dispatch.add_listener(grpclib.events.SendMessage, print)
+    assert listeners
+
+
+@relies_on("_get_default_ssl_context")
+def test_grpclib_default_tls_context():
+    """grpclib/client.py: builds the context for ``ssl=True`` as grpclib's channel does."""
+    assert "verify_paths" in inspect.signature(grpclib.client.Channel._get_default_ssl_context).parameters
+
+
+@relies_on("_raw_socket")
+def test_anyio_socket_provider():
+    """_rpc/transport/socket_stream.py: implements this property to get anyio's socket attributes."""
+    assert "_raw_socket" in anyio.abc.SocketStream.__abstractmethods__
+
+
+@relies_on("_must_rewrite")
+def test_pytest_rewrite_marks(pytestconfig):
+    """testing/pytest.py: reads which modules pytest has marked for assertion rewriting."""
+    assert isinstance(pytestconfig.pluginmanager.rewrite_hook._must_rewrite, set)
+
+
+@relies_on("_multiprocess")
+@pytest.mark.once
+def test_prometheus_multiprocess_flag():
+    """telemetry/multiprocess.py: detects prometheus_client's multiprocess mode."""
+    from prometheus_client import values
+
+    assert values.MutexValue._multiprocess is False
+    assert values.MultiProcessValue()._multiprocess is True
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_no_other_private_name_is_used():
+    """A private name that the package reads or imports, but does not define, needs a probe above."""
+    used, defined = set(), {"_replace", "_asdict", "_fields", "_make"}  # the public API of named tuples
+    defined |= {"_SubParsersAction", "_Decompress"}  # only in annotations, which mypy checks
+    root = Path(orbit_net.__file__).parent
+    for path in (path for path in root.rglob("*.py") if path.relative_to(root).parts[0] != "proto"):
+        source = path.read_text()
+        assert not re.search(r"""sys\.modules(\[|\.get\()["'](asyncio|trio)""", source), path
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name, ctx=ast.Store()):
+                    defined.add(name)
+                case ast.Name(id=name, ctx=ast.Store()) | ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
+                    defined.add(name)
+                case ast.Attribute(attr=name):
+                    used.add(name)
+                case ast.Call(func=ast.Name(id="getattr" | "hasattr"), args=[_, ast.Constant(value=name), *_]):
+                    used.add(name)
+                case ast.ImportFrom(module=str(module), names=names) if not module.startswith("orbit_net"):
+                    used.update(each.name for each in names)
+    assert {name for name in used - defined if re.match("_[^_]", name)} <= PROBES.keys()
