@@ -42,23 +42,29 @@ without = echo "not available here: $(1)"; test -z "$$CI"
 
 .PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance connect-conformance docs build release lock clean
 
-help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
+EVERYDAY := demo gen test lint types docs build clean
+describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
 
-gen: .venv/ready ## generate orbit_net/proto from protos, and the messages of the codec tests
+help:
+	@echo "Everyday targets:"
+	@for target in $(EVERYDAY); do $(describe) | grep "^  $$target "; done
+	@printf '\nOther targets:\n'
+	@$(describe) | grep -v $(foreach target,$(EVERYDAY),-e '^  $(target) ')
+
+gen: .venv/ready ## regenerate the code from the protos
 	$(PURE)/python scripts/gen.py
 
-demo: .venv/installed ## run three nodes under customers, kill one, restart all, lose nothing (DIRECTORY=etcd: beside an etcd)
+demo: .venv/installed ## run three nodes under load, kill the leader, restart all (DIRECTORY=etcd uses etcd)
 	$(PURE)/python scripts/demo.py $(DIRECTORY)
 
 demos: demo
 	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(PURE)/python scripts/demo.py etcd; else $(call without,etcd); fi
 
-test: .venv/installed ## run the quick tier: one interpreter, no compiled package, no outside program, under two minutes
+test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
-test-all: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run all that make test leaves out: slow tests, peers, other interpreters, stress, simulations
+test-all: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run everything that make test leaves out
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
 	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop interpreters sim-raft sim-actors invocations pure-check demos
 	$(MAKE) -o dist/wheel costs
@@ -71,7 +77,7 @@ slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools g
 	diff .venv/quick-cases .venv-full/quick-cases
 
 # Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
-interpreters: .venv-full/installed ## run the unit suite on each other CPython that is here
+interpreters: .venv-full/installed ## run the unit tests on the other installed CPython versions
 	sh scripts/others.sh $(BIN)/python dist/*.whl -q $(SPREAD) --assert=plain $(UNIT)
 
 coverage: .venv-full/frameworks .venv-full/integrations node-tools ## compare the branch coverage of the quick tier with that of all tests
@@ -85,7 +91,7 @@ stalls: .venv-full/installed ## repeat each async test with clocks that jump by 
 	$(BIN)/pytest $(SPREAD) --ignore=tests/interop -m 'not stress' -p support.stalls \
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
-stress: floods costs ## flood, overload and kill what can be; measure costs that must not grow
+stress: floods costs ## run the flood, overload and cost tests
 
 floods: .venv-full/installed
 	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec -m stress
@@ -94,18 +100,18 @@ floods: .venv-full/installed
 costs: .venv-full/installed
 	$(BIN)/pytest -q tests/system/chaos tests/rpc/codec -m stress
 
-sim-raft: .venv-full/ready ## simulate Raft clusters in bad conditions: SEED=n STEPS=n
+sim-raft: .venv-full/ready ## simulate Raft under faults: SEED=n STEPS=n
 	$(BIN)/python scripts/sim_raft.py --seed $(SEED) --steps $(STEPS)
 
 sim-tx: RUNS = 50
-sim-tx: .venv-full/ready ## simulate distributed transactions in bad conditions: SEED=n RUNS=n, a hundred transactions each
+sim-tx: .venv-full/ready ## simulate transactions under faults: SEED=n RUNS=n
 	$(BIN)/python scripts/sim_tx.py --seed $(SEED) --runs $(RUNS)
 
 sim-actors: RUNS = 6
-sim-actors: .venv-full/ready ## simulate nodes of actors, with each directory, in bad conditions: SEED=n RUNS=n, half a minute of faults each
+sim-actors: .venv-full/ready ## simulate actor nodes under faults: SEED=n RUNS=n
 	$(BIN)/python scripts/sim_actors.py --seed $(SEED) --runs $(RUNS)
 
-kill-tx: .venv-full/installed ## kill coordinators and participants of real processes at the worst moments: KILLS=n
+kill-tx: .venv-full/installed ## kill transaction processes at critical points: KILLS=n
 	$(BIN)/python scripts/tx_kill.py $(KILLS)
 
 administer: SECONDS = 300
@@ -115,15 +121,15 @@ administer: .venv-full/installed ## mix the runbook's procedures with kills, on 
 chaos: .venv-full/installed ## cut, pause, kill and damage clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
 
-invocations: .venv-full/installed ## 100,000 invocations over one link that is cut again and again
+invocations: .venv-full/installed ## send 100,000 invocations over a link that is cut repeatedly
 	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/cluster/actors/test_link.py -k random_cuts
 
-lint: .venv-full/ready ## check style and layout
+lint: .venv-full/ready ## check style and import layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports --no-cache
 
-types: .venv-full/installed node-tools ## check types: the source with mypy, the examples with pyright
+types: .venv-full/installed node-tools ## run mypy and pyright
 	$(BIN)/mypy
 	@if [ -e .venv-node/installed ]; then .venv-node/node_modules/.bin/pyright; fi
 
@@ -133,16 +139,16 @@ bench: .venv-full/installed ## measure against grpclib and grpcio, on PyPy too a
 bench-scale: .venv-full/installed ## measure what a call costs among thousands of calls, connections, methods
 	$(BIN)/python scripts/bench_scale.py
 
-profile: .venv-full/installed ## show where the time of a call goes: WORK=unary, one-by-one, ping-pong, 1m-unary…
+profile: .venv-full/installed ## profile a call: WORK=unary, one-by-one, ping-pong, 1m-unary…
 	$(BIN)/python scripts/profile_calls.py $(WORK)
 
-bench-raft: .venv-full/installed ## measure Raft on three nodes, beside etcd if it is installed; on PyPy too after make pypy
-	$(BIN)/python scripts/bench_raft.py --output docs/bench/raft.md
-	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_raft.py --output docs/bench/raft-pypy.md)
+bench-raft: .venv-full/installed ## measure Raft on three nodes, against etcd if it is installed
+	$(BIN)/python scripts/bench_raft.py --output docs/reference/benchmarks.md
+	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_raft.py --output docs/reference/benchmarks.md)
 
 bench-tx: .venv-full/installed ## measure distributed transactions with 2 and 5 participants; on PyPy too after make pypy
-	$(BIN)/python scripts/bench_tx.py --output docs/bench/transactions.md
-	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_tx.py --output docs/bench/transactions-pypy.md)
+	$(BIN)/python scripts/bench_tx.py --output docs/reference/benchmarks.md
+	$(if $(PYPY_BIN),$(PYPY_BIN) scripts/bench_tx.py --output docs/reference/benchmarks.md)
 
 pure: ## prove that make gen, make test and the README's hello need no compiled code
 	$(MAKE) gen
@@ -183,7 +189,7 @@ conformance: .venv-full/installed ## run the official protobuf conformance tests
 connect-conformance: .venv-full/installed ## run the gRPC cases of the Connect conformance suite: server and client, both loops
 	$(BIN)/python scripts/connect_conformance
 
-docs: .venv-full/installed ## make the site of docs/ in site/: no warning, no broken link
+docs: .venv-full/installed ## build the documentation into site/
 	$(PIP) install -q $(PINS) -r scripts/website/constraints.txt
 	$(BIN)/python -m sphinx -b html -W --keep-going -q docs site
 	@echo "Open site/index.html"
@@ -191,15 +197,15 @@ docs: .venv-full/installed ## make the site of docs/ in site/: no warning, no br
 build: .venv/ready ## build the sdist and the wheel into dist
 	$(PURE)/python -m hatchling build --clean
 
-release: .venv-full/ready ## build what can be uploaded into dist, check it, try it in empty environments
+release: .venv-full/ready ## build and check the distributions, and install them in empty environments
 	$(PIP) install -q $(PINS) -r scripts/release/constraints.txt
 	$(BIN)/python scripts/release
 
-lock: .venv/ready ## write the newest versions that fit into the constraints files
+lock: .venv/ready ## update the pins in the constraints files
 	$(PURE)/python scripts/lock.py
 
-clean: ## remove what the other targets made
-	rm -rf .venv .venv-* .pypy .cpython dist site docs/reference .mypy_cache .pytest_cache .ruff_cache .hypothesis .conformance $(TONIC)/Cargo.lock
+clean: ## remove environments and build output
+	rm -rf .venv .venv-* .pypy .cpython dist site docs/reference/api docs/reference/changelog.md docs/reference/vulnerabilities.md .mypy_cache .pytest_cache .ruff_cache .hypothesis .conformance $(TONIC)/Cargo.lock
 
 # pip prefers a compiled wheel where there is one. Only its download command can be restricted to pure ones.
 .venv/ready: constraints.txt scripts/pythons.sh

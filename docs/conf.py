@@ -1,4 +1,4 @@
-"""How Sphinx makes a site of these pages (``make docs``)."""
+"""Sphinx configuration for ``make docs``."""
 
 import sys
 from pathlib import Path
@@ -23,7 +23,7 @@ myst_heading_anchors = 4
 autodoc_member_order = "bysource"
 autodoc_preserve_defaults = True
 
-# The channel of orbit_net.client and that of orbit_net.sync: what a signature means, its module says.
+# Names such as Channel exist in several modules, so references to them are ambiguous.
 suppress_warnings = ["ref.python"]
 
 html_theme = "furo"
@@ -34,14 +34,14 @@ html_show_sphinx = False
 
 
 def setup(app: Any) -> None:
-    """Write the pages that are made of something else, and mend the links that lead out of docs/."""
-    folder = DOCS / "reference"
+    """Write the generated pages, and rewrite links that lead out of docs/."""
+    folder = DOCS / "reference" / "api"
     pages = {folder / name: text for name, text in reference.pages().items()} | outside.copies(DOCS)
     folder.mkdir(exist_ok=True)
     for path in {*folder.iterdir()} - pages.keys():
         path.unlink()
     for path, text in pages.items():
-        if not path.exists() or path.read_text("utf-8") != text:  # what is the same is not read again
+        if not path.exists() or path.read_text("utf-8") != text:  # Sphinx skips unchanged files
             path.write_text(text, "utf-8")
     attributes.share()
     app.connect("source-read", _read)

@@ -11,6 +11,6 @@ from clusters.transactions.bench import bench
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Transactions a second, latency and CPU, with 2 and 5 participants.")
     parser.add_argument("--seconds", type=float, default=5.0, help="length of each measurement (default 5)")
-    parser.add_argument("--output", type=Path, help="write the table to this file as well")
+    parser.add_argument("--output", type=Path, help="also write the table to its section of this page")
     options = parser.parse_args()
     bench(options.seconds, options.output)

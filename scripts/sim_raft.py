@@ -1,4 +1,4 @@
-"""Simulates Raft clusters: ``python scripts/sim_raft.py --seed 1 --steps 1000000``; see docs/testing-faults.md."""
+"""Simulate Raft clusters (docs/internals/simulation.md): ``python scripts/sim_raft.py --seed 1 --steps 1000000``."""
 
 import sys
 from pathlib import Path

@@ -1,8 +1,8 @@
-"""What the nodes of this folder run: put your own program here."""
+"""The example program of these deployment files. Replace it with yours."""
 
 
 class Account:
-    """An account that forgets its balance when it leaves memory: a real one reads it in ``on_activate``."""
+    """An in-memory account. A real one loads its balance in ``on_activate``."""
 
     def __init__(self, reference: object) -> None:
         self.balance = 0

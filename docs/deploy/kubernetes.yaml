@@ -1,4 +1,4 @@
-# Three nodes, their disks, and what leads to them:
+# Three nodes with their volumes and Services:
 #   kubectl create secret generic orbit --from-literal=secrets="$(openssl rand -hex 32)"
 #   kubectl apply -f docs/deploy/kubernetes.yaml
 
@@ -7,7 +7,7 @@ kind: ConfigMap
 metadata:
   name: orbit
 data:
-  # Who a node is, where it listens and where its data is, it is told by the environment.
+  # The name, listen address and data folder come from the environment.
   node.toml: |
     [peers]
     orbit-0 = "orbit-0.orbit-nodes:50051"
@@ -22,7 +22,7 @@ data:
     heartbeat_interval = "100ms"
 
     [drain]             # together less than terminationGracePeriodSeconds
-    notice = 5          # until the Service sends nobody new
+    notice = 5          # until the Service stops routing to the pod
     leadership = 5
     actors = 30
     calls = 30
@@ -31,14 +31,14 @@ data:
     metrics = "0.0.0.0:9464"
     log_format = "json"
 ---
-# The names of the nodes, by which they find each other.
+# Stable DNS names for the peers.
 apiVersion: v1
 kind: Service
 metadata:
   name: orbit-nodes
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # they are ready when they have found each other
+  publishNotReadyAddresses: true  # peers must connect before they are ready
   selector:
     app.kubernetes.io/name: orbit
   ports:
@@ -59,7 +59,7 @@ spec:
       port: 50051
       targetPort: grpc
 ---
-# Whoever empties machines leaves a majority.
+# Keep a majority during voluntary disruptions.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -129,7 +129,7 @@ spec:
               containerPort: 50051
             - name: metrics
               containerPort: 9464
-          # Five minutes to read its logs. With TLS, which these probes do not speak: exec, and orbit-net health.
+          # Five minutes to read its logs. These probes cannot use TLS: use exec with orbit-net health for that.
           startupProbe:
             grpc:
               port: 50051
@@ -148,7 +148,7 @@ spec:
               service: readiness
             periodSeconds: 2
             timeoutSeconds: 2
-          resources:  # without a limit of the CPU, which would stop the heartbeats of Raft now and then
+          resources:  # no CPU limit: throttling would delay Raft heartbeats
             requests:
               cpu: 250m
               memory: 256Mi

@@ -17,14 +17,14 @@ from orbit_net.transactions import TransactionNode, TransactionOperation
 
 
 class Account:
-    """What an account does with an operation: a function from its state to the next."""
+    """A transaction participant: a pure function from one state to the next."""
 
     def initial(self, actor: AddressableReference) -> dict[str, int]:
-        """Return the state of an account that nobody has used yet."""
+        """Return the state of a new account."""
         return {"balance": 100}
 
     def apply(self, state: dict[str, int], operation: TransactionOperation) -> dict[str, int]:
-        """Return the state after an operation, or refuse: that is a no to the whole transaction."""
+        """Return the state after an operation, or raise to abort the transaction."""
         amount = operation.operation_data["amount"]
         balance = state["balance"] + (amount if operation.operation_type == "credit" else -amount)
         if balance < 0:

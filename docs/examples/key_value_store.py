@@ -1,4 +1,4 @@
-"""A key-value store on three nodes that agree by Raft; its leader goes, and nothing is lost.
+"""A key-value store on three Raft nodes that survives the loss of its leader.
 
 The nodes run in this process here, and talk over loopback. Each keeps its log in a folder of its own.
 """
@@ -27,7 +27,7 @@ NODES = [NodeId(name) for name in ("ada", "bob", "cyd")]
 
 
 class Node:
-    """A member of the cluster, the values that it holds, and what ends it."""
+    """A cluster member with its store."""
 
     def __init__(self, node_id: NodeId, folder: str) -> None:
         self.store = KeyValueStore()
@@ -39,7 +39,7 @@ class Node:
         self.scope = anyio.CancelScope()
 
     async def run(self, *, task_status: TaskStatus[str]) -> None:
-        """Take part until cancelled; say first where the others reach it."""
+        """Report the listening address, then serve until cancelled."""
         with self.scope:
             async with self.consensus, Server([RaftService(self.consensus)]) as server:
                 [target] = await server.listen("127.0.0.1:0")
@@ -49,7 +49,7 @@ class Node:
 
 
 async def ask_leader(nodes: dict[NodeId, Node], ask: Callable[[ReplicatedKeyValue], Awaitable[Any]]) -> Any:
-    """Ask whoever leads, and return it with its answer.
+    """Run a request on the leader, and return that node and the result.
 
     What is asked here may be done twice, so it is asked again where it is not known whether it was done.
     """
@@ -71,8 +71,8 @@ async def main() -> None:
                 for node_id, address in addresses.items():
                     node.transport.update_node_address(node_id, address)
 
-            # One that has never heard of the cluster might have lost its disk: it could not stand in for the leader.
-            while any(node.consensus.newcomers for node in nodes.values()):  # noqa: ASYNC110 - there is no event of it
+            # A node with an empty log cannot vote until it has caught up.
+            while any(node.consensus.catching_up for node in nodes.values()):  # noqa: ASYNC110 - there is no event to wait for
                 await anyio.sleep(0.01)
 
             leader, _ = await ask_leader(nodes, lambda values: values.put("colour", "green"))

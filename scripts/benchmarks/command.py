@@ -12,6 +12,7 @@ from pathlib import Path
 from . import picture, text
 from .codecs import table as codec_table
 from .machine import this_machine, time_of_day
+from .page import PAGE, write_section
 from .peers import Peer
 from .report import Report
 from .rounds import Plan, run
@@ -80,8 +81,12 @@ def _bench_codecs(options: argparse.Namespace) -> None:
     folder = options.output or _DOCS
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "codec.json").write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
-    (folder / "codec.md").write_text(codec_table.markdown(report), encoding="utf-8")
-    _say(f"wrote codec.json and codec.md in {folder}")
+    write_section("codec", codec_table.markdown(report), _page(options))
+    _say(f"wrote codec.json in {folder}, and its section of {_page(options)}")
+
+
+def _page(options: argparse.Namespace) -> Path:
+    return Path(options.output, PAGE.name) if options.output else PAGE
 
 
 def _plan(options: argparse.Namespace) -> Plan:
@@ -110,7 +115,7 @@ def _is_complete(table: Table, all_peers: bool, workloads: Sequence[Workload], o
 
 
 def _write(report: Report, options: argparse.Namespace, *, complete: bool) -> None:
-    """Write the three files; without --output only when they would replace the committed ones by something as good."""
+    """Write samples, chart and page section. Only a complete run replaces the committed ones."""
     if not options.output and not complete:
         _say(f"not a complete run: {_DOCS.parent.name}/{_DOCS.name} stays as it is (--output writes elsewhere)")
         return
@@ -118,9 +123,9 @@ def _write(report: Report, options: argparse.Namespace, *, complete: bool) -> No
     folder.mkdir(parents=True, exist_ok=True)
     stem = "latest" if report.table.name == "calls" else report.table.name
     (folder / f"{stem}.json").write_text(json.dumps(report.document(), indent=1) + "\n", encoding="utf-8")
-    (folder / f"{stem}.md").write_text(text.markdown(report), encoding="utf-8")
+    write_section(report.table.name, text.markdown(report), _page(options))
     (folder / f"{stem}.svg").write_text(picture.svg(report), encoding="utf-8")
-    _say(f"wrote {stem}.json, {stem}.md and {stem}.svg in {folder}")
+    _say(f"wrote {stem}.json and {stem}.svg in {folder}, and their section of {_page(options)}")
 
 
 def _parser(tables: Mapping[str, Table]) -> argparse.ArgumentParser:

@@ -15,9 +15,9 @@ import anyio
 
 from .growth import ROWS, Row
 from .machine import this_machine, time_of_day
+from .page import PAGE, write_section
 from .workers import measure
 
-_OUTPUT = Path(__file__).resolve().parents[2] / "docs" / "bench" / "scale.md"
 _SCRIPT = Path(__file__).resolve().parents[1] / "bench_scale.py"
 _LIMIT = 120.0
 _LOOPS = ("asyncio", "trio")
@@ -26,10 +26,10 @@ Figures = dict[tuple[str, str], tuple[float, float]]
 """By row and event loop: CPU microseconds of one unit with few and with many."""
 
 _HEAD = """\
-# What many cost
+# Scaling
 
-The same work with few of something and with many: connections, streams, calls, bytes. Where a figure of the last
-column is 1, one costs as much among many as among few. CPU is that of both sides, which are one process here.
+CPU per unit of work at small and large scale, with client and server in one process. A growth of 1 means that the
+cost per unit is constant.
 
 | work | unit | few | many | loop | CPU µs, few | CPU µs, many | growth |
 | --- | --- | --: | --: | --- | --: | --: | --: |
@@ -38,8 +38,8 @@ column is 1, one costs as much among many as among few. CPU is that of both side
 _WORKERS = """
 ## More than one process
 
-`serve_workers` with one process and with two, called by two client processes with 256 calls under way. All of them
-share the processors of this machine, so the rate says less than what a call costs the servers.
+`serve_workers` with one and two workers, and two client processes with 256 calls in flight. All share the same
+cores, so compare server CPU rather than rates.
 
 | loop | server processes | calls a second | server CPU µs a call |
 | --- | --: | --: | --: |
@@ -69,8 +69,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     text += _foot(options.rounds)
     print(text)
     if not (options.quick or options.row):
-        _OUTPUT.write_text(text, encoding="utf-8")
-        print(f"wrote {_OUTPUT.name}", file=sys.stderr)
+        write_section("scale", text)
+        print(f"wrote {PAGE.name}", file=sys.stderr)
     return 0
 
 

@@ -8,12 +8,6 @@ from .report import Report
 
 Rows = Sequence[Sequence[str]]
 
-READING = """\
-CPU is user and system time of all threads of a process, divided by the number of calls (unary), round trips
-(ping-pong) or messages (pipelined). Client and server are a process each, joined by one connection over loopback TCP;
-every round starts them afresh and the peers take turns within a round; a figure is the median over the rounds.
-Absolute figures belong to this machine; the ratios, taken from the same run, are what to compare."""
-
 
 def figure(value: float | None) -> str:
     """Write a positive number with three significant digits, or a dash where there is none."""
@@ -33,11 +27,11 @@ def terminal(report: Report) -> str:
 
 
 def markdown(report: Report) -> str:
-    """Write the whole report as a page."""
-    blocks = [f"# {report.table.title}", READING, piped(*_cells(report))]
+    """Return the report as Markdown. The method is described at the top of the benchmark page."""
+    blocks = [f"# {report.table.title}", piped(*_cells(report))]
     if report.ratios():
         blocks += ["Ratios; below 1 is less CPU than the peer.", piped(*_ratios(report))]
-    blocks += [_conditions(report), "Repeat with `make bench`; `python scripts/bench.py --help` lists the options."]
+    blocks.append(_conditions(report))
     return "\n\n".join(blocks) + "\n"
 
 

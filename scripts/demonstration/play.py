@@ -34,7 +34,7 @@ That was all, in {seconds:.0f} s. Try next, in two terminals:
    ORBIT_NET_NODE_NAME=mine {command} serve
    {command} top --plaintext 127.0.0.1:50051
 
-This is a node of your own, and what it does, live. docs/node.md makes it three,
+This is a node of your own, and what it does, live. docs/cluster/node.md makes it three,
 and docs/tutorial/index.md begins with a first service."""
 
 

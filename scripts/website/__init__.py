@@ -1,1 +1,1 @@
-"""What the site has beside the pages of docs/: the reference, and links that lead out of docs/."""
+"""Sphinx helpers: the API reference, and links that lead out of docs/."""

@@ -1,4 +1,4 @@
-"""Names in docstrings that lack their module: a reader knows which ``ConfigurationError`` is meant."""
+"""Resolve unqualified names in docstrings, such as ``ConfigurationError``."""
 
 from __future__ import annotations
 

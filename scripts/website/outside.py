@@ -1,4 +1,4 @@
-"""What the pages link to outside of docs/: files of the root that are pages of the site too, and files that are not."""
+"""Links to files outside docs/: some root files become pages, and other links become plain text."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LINK = re.compile(r"\[([^\]]+)\]\(([^)#\s]+)(#[\w-]+)?\)")
 
 
 def rewrite(text: str, source: Path, page: Path, docs: Path) -> str:
-    """Return the text of ``source`` for ``page``, with each link as it is from there; without what no page has."""
+    """Return the text of ``source`` with its links made relative to ``page``."""
 
     def link(found: re.Match[str]) -> str:
         label, target, anchor = found.groups()
@@ -37,7 +37,7 @@ def rewrite(text: str, source: Path, page: Path, docs: Path) -> str:
 
 
 def copies(docs: Path) -> dict[Path, str]:
-    """Return the pages that files of the root are on the site, and their texts."""
+    """Return the text of each page that is a copy of a root file."""
     pages = {}
     for name, place in PAGES.items():
         source, page = docs.parent / name, docs / place

@@ -17,7 +17,7 @@ GROUPS = {
     "Transport and protocols": ("net", "proto"),
     "Migration": ("grpclib", "orbit_rs"),
 }
-"""The public modules of orbit_net: those whose names stay (docs/versions.md). tests/compat checks the same modules."""
+"""The public modules (docs/reference/compatibility.md). tests/compat checks the same modules."""
 
 _TREES = {
     "orbit_net.grpclib": "The modules of grpclib under their own names, for code that was written for grpclib.",
@@ -34,15 +34,15 @@ _PAGE = """# {module}
    :show-inheritance:
 ```
 {elsewhere}"""
-_INDEX = """# Reference
+_INDEX = """# API reference
 
-What stands here is public, and changes only as [versions](../versions.md) says.
+These modules are public and covered by the [compatibility guarantees](../compatibility.md).
 
 {groups}
 """
 _GROUP = """## {caption}
 
-| module | what is in it |
+| Module | Contents |
 |---|---|
 {rows}
 
@@ -82,7 +82,7 @@ def pages() -> dict[str, str]:
 
 
 def _pages(names: dict[str, list[str]]) -> dict[str, str]:
-    """Describe each object once, at the first module that has it; elsewhere say where."""
+    """Document each object in the first module that exports it, and link to it from the others."""
     seen: dict[int, str] = {}
     texts = {}
     for module, public_names in names.items():
@@ -95,7 +95,7 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
         texts[module] = _PAGE.format(
             module=module,
             members=", ".join(name for name, _ in own),
-            elsewhere=f"\nHere as well:\n\n{elsewhere}" if elsewhere else "",
+            elsewhere=f"\nAlso exported here:\n\n{elsewhere}" if elsewhere else "",
         )
     return texts
 

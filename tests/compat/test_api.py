@@ -44,7 +44,7 @@ def test_listed_api_still_works(path):
     internal = path.with_name(path.name.replace("api-", "internal-"))
     exemptions = {line.partition("#")[0].strip() for line in read_lines(internal)} if internal.exists() else set()
     problems = apply_exemptions(find_breaks(read_lines(path)), exemptions - {""})
-    assert not problems, "\n".join([f"{path.name} no longer holds (see docs/versions.md):", *problems])
+    assert not problems, "\n".join([f"{path.name} no longer holds (see docs/reference/compatibility.md):", *problems])
 
 
 def test_every_addition_is_listed(current, request):

@@ -19,8 +19,8 @@ from support.patience import HANG
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGE = (DOCS / "command-line.md").read_text("utf-8")
-SERVER = re.search(r"^```py\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
+PAGE = (DOCS / "operations" / "cli.md").read_text("utf-8")
+[SERVE] = re.findall(r"^orbit-net (serve .*)$", PAGE, re.MULTILINE)
 EXAMPLES = re.findall(r"^```sh\norbit-net ([^\n]*)\n```\n\n```text\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 
 
@@ -36,15 +36,15 @@ def port(tmp_path_factory):
     folder = tmp_path_factory.mktemp("greeter")
     shutil.copytree(DOCS / "examples" / "greeter", folder, dirs_exist_ok=True)
     [port] = free_ports(1)
-    (folder / "server.py").write_text(SERVER.replace("50051", str(port)), "utf-8")
-    with subprocess.Popen([sys.executable, "server.py"], cwd=folder) as server:
+    command = [sys.executable, "-m", "orbit_net.cli", *SERVE.replace("50051", str(port)).split()]
+    with subprocess.Popen(command, cwd=folder) as server:
         deadline = time.monotonic() + HANG
         while not listens(port):
             assert server.poll() is None, "the server ended"
             assert time.monotonic() < deadline, "the server did not start"
             time.sleep(0.01)  # another process: its socket is the only sign of life
         yield port
-        server.kill()
+        server.terminate()
 
 
 @pytest.mark.parametrize(("command", "printed"), EXAMPLES, ids=[command[:40] for command, _ in EXAMPLES])
@@ -60,7 +60,7 @@ def test_a_command(command, printed, port, capsys, monkeypatch):
 def test_a_measurement(command, port, capsys, monkeypatch, tmp_path):
     """Its numbers are others each time, but every call is answered."""
     monkeypatch.chdir(tmp_path)
-    shorter = command.replace("50051", str(port)).replace("-n 5000", "-n 50").replace("-z 10", "-z 0.2")
+    shorter = command.replace("50051", str(port)).replace("-z 10", "-z 0.2")
     assert main(shlex.split(shorter)) == 0
     assert capsys.readouterr().out.partition("Status\n")[2].split()[0] == "OK"
 

@@ -29,6 +29,7 @@ pytestmark = pytest.mark.once
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs" / "deploy"
+PAGE = ROOT / "docs" / "operations" / "deployment.md"
 SECRET = "0123456789abcdef" * 4
 CLOSING = 10
 """Seconds that a node has, beside the limits of its drain, to begin and to close everything."""
@@ -128,9 +129,7 @@ async def test_what_the_image_runs(tmp_path):
 
 def test_the_command_that_runs_it():
     """What the page gives to ``docker run`` is all that the image leaves open."""
-    given = re.findall(
-        r" -e (\w+)=([\w:]+)", (FOLDER / "README.md").read_text("utf-8").replace("-e ORBIT_NET_CONFIG", "")
-    )
+    given = re.findall(r" -e (\w+)=([\w:]+)", PAGE.read_text("utf-8"))
     config = NodeConfig.load(environment=image_environment() | dict(given))
     assert config.address("0.0.0.0:50051").port == parse_target(config.listen).port
 

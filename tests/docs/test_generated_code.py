@@ -12,7 +12,7 @@ from support.node_tools import node_tool
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "generated-code.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "grpc" / "codegen.md").read_text("utf-8")
 FILES = dict(re.findall(r"^```\w+\n(?:#|//) (\S+)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE))
 COMMANDS = re.findall(r"^```sh\n(.*)\n```", PAGE, re.MULTILINE)
 
@@ -39,14 +39,13 @@ def _written(folder):
 
 
 def test_the_commands(run, tmp_path):
-    """They work one after the other; the program says hello, and the plugin changes nothing."""
-    install, generate, program, on_path, check, buf, protoc = COMMANDS
+    """They work one after the other; the plugin changes nothing."""
+    install, generate, check, buf, protoc = COMMANDS
     assert install == "pip install '/path/to/orbit_net[compiler]'"
     assert buf == "buf generate"
     assert "generated/greeter/services.py" in run(generate).split()
-    assert run(program) == "Hello, you\n"
     assert run("python notebook.py") == '{"name": "you"} GreeterStub\n'
-    assert "lib/greeter/services.py" in run(on_path).split()
+    assert "lib/greeter/services.py" in run("orbit-net gen --out lib --on-path protos").split()
     assert run(check) == ""
     written = _written(tmp_path / "generated")
     run(protoc)

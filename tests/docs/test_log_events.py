@@ -1,4 +1,4 @@
-"""What the page for those who come from Orbit-RS says of the log is what is logged."""
+"""The log records that the Orbit-RS page lists have the documented logger, level and fields."""
 
 import logging
 import re
@@ -27,15 +27,21 @@ from support.txnet import account, bank, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "orbit-rs.md").read_text("utf-8")
-ROWS = re.findall(r"^\| `([a-z]+)` \| `(.+?)` \| ([A-Z]+) \| (.*)\|$", PAGE, re.MULTILINE)
+PAGE = (Path(__file__).parents[2] / "docs" / "migration" / "orbit-rs.md").read_text("utf-8")
+ROWS = re.findall(r"^\| `([a-z]+)` \| (.+?) \| ([A-Z]+) \| (.*)\|$", PAGE, re.MULTILINE)
 EVENTS = {text: (logger, level, set(re.findall(r"`(\w+)`", fields))) for logger, text, level, fields in ROWS}
+STANDARD = {*logging.makeLogRecord({}).__dict__, "message", "asctime"}
 
 
-def found(caplog, text, *, least=logging.DEBUG):
-    """Return the records of an event."""
-    pattern = re.compile(re.escape(text).replace("…", ".+"), re.DOTALL)
-    return [r for r in caplog.records if pattern.fullmatch(r.getMessage()) and r.levelno >= least]
+def found(caplog, event):
+    """Return whether a record has the logger, the level and exactly the extra fields of an event."""
+    logger, level, fields = EVENTS[event]
+    return any(
+        record.name.startswith(f"orbit_net.{logger}")
+        and record.levelname == level
+        and record.__dict__.keys() - STANDARD == fields
+        for record in caplog.records
+    )
 
 
 @asynccontextmanager
@@ -69,7 +75,7 @@ async def connections(caplog):
         with pytest.raises(NetworkError):
             await stub.unary(b"x")
         tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
-        await until(lambda: found(caplog, "…; next attempt in … s", least=logging.WARNING))
+        await until(lambda: found(caplog, "connection failed"))
         network.down.clear()
 
 
@@ -82,7 +88,7 @@ async def cleanup(caplog, monkeypatch):
         times.append(1.0)
         await pool.get_connection("a:1")
         times.clear()
-        await until(lambda: found(caplog, "the cleanup of … failed"))
+        await until(lambda: found(caplog, "pool cleanup failed"))
         times.append(1.0)
 
 
@@ -106,7 +112,7 @@ async def elections(caplog):
         transport = GrpcRaftTransport(nodes[0], {nodes[1]: f"127.0.0.1:{free_ports(1)[0]}"})
         await consensus.start(transport)
         await transport.broadcast_heartbeat(nodes[1:], AppendEntriesRequest(1, "default:a", "default:b", 0, 0))
-        await until(lambda: found(caplog, "… cannot reach Raft peer … at …, retrying: …", least=logging.WARNING))
+        await until(lambda: found(caplog, "peer unreachable"))
 
 
 async def actors(caplog):
@@ -122,7 +128,7 @@ async def actors(caplog):
         with anyio.move_on_after(HANG):
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(caller.ref("Ledger", "x", idempotent=["add"]).invoke, "add", 1)
-                await until(lambda: found(caplog, "no link to …, and one is tried again: …"))
+                await until(lambda: found(caplog, "link failed"))
                 network.down.clear()
 
 
@@ -138,12 +144,7 @@ async def test_the_events(caplog, monkeypatch):
     await transactions(caplog)
     await elections(caplog)
     await actors(caplog)
-    wrong = []
-    for text, (logger, level, fields) in EVENTS.items():
-        records = found(caplog, text, least=getattr(logging, level))
-        if not any(r.name.startswith(f"orbit_net.{logger}") and fields <= r.__dict__.keys() for r in records):
-            wrong.append(text)
-    assert wrong == []
+    assert [event for event in EVENTS if not found(caplog, event)] == []
 
 
 async def test_calls_that_go_well_are_quiet(caplog):

@@ -9,6 +9,7 @@ import pkgutil
 import re
 from contextlib import AsyncExitStack, asynccontextmanager
 from importlib import import_module
+from itertools import cycle
 from pathlib import Path
 
 import anyio
@@ -24,9 +25,11 @@ from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, Transa
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "orbit-rs.md").read_text("utf-8")
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "migration" / "orbit-rs.md").read_text("utf-8")
+EXAMPLES = (DOCS / "examples" / "orbit-rs.md").read_text("utf-8")
 SNIPPET = re.compile(r"^```py ([a-z-]+)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.DOTALL | re.MULTILINE)
-SNIPPETS = {name: (code, printed) for name, code, printed in SNIPPET.findall(PAGE)}
+SNIPPETS = {name: (code, printed) for name, code, printed in SNIPPET.findall(EXAMPLES)}
 
 OF_THE_DOCUMENT = {
     "message-protocol": "Message Protocol",
@@ -99,7 +102,7 @@ MODULES = [
 def test_every_example_is_there():
     """Each of the document's, in its order, after the node that they talk to."""
     assert list(SNIPPETS) == ["the-node", *OF_THE_DOCUMENT]
-    assert PAGE.count("```py ") == len(SNIPPETS)
+    assert EXAMPLES.count("```py ") == len(SNIPPETS)
 
 
 def definition(kind):
@@ -131,7 +134,7 @@ def test_the_enums():
 
 def names():
     """Yield each name of the second column of the table *Names*."""
-    table = PAGE.partition("## Names\n")[2].partition("\n\nAnd the files")[0]
+    table = PAGE.partition("## Names\n")[2].partition("\n## ")[0]
     for row in table.strip().splitlines()[2:]:
         yield from re.findall(r"`([^`]+)`", row.split(" | ")[1])
 
@@ -177,7 +180,7 @@ def compiled(name, address=""):
     text, _ = SNIPPETS[name]
     text = text.replace('"0.0.0.0:50051"', '"127.0.0.1:0"')
     text = re.sub(r"http://\{node_id\.key\}:50051|http://node1:50051", f"http://{address}", text)
-    return compile(text, f"docs/orbit-rs.md, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    return compile(text, f"docs/examples/orbit-rs.md, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
 
 async def run(code, variables):
@@ -234,8 +237,8 @@ def loggers():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", OF_THE_DOCUMENT)
-async def test_an_example(name, capsys, loggers):
+@pytest.mark.parametrize(("name", "anyio_backend"), [*zip(OF_THE_DOCUMENT, cycle(["asyncio", "trio"]), strict=False)])
+async def test_an_example(name, anyio_backend, capsys, loggers):
     """It runs, and prints what stands below it; three dots stand for what differs from run to run."""
     async with shared() as (address, variables):
         await run(compiled(name, address), variables)

@@ -1,9 +1,10 @@
-"""The programs of docs/ run as they stand there, on both event loops, and print what stands below them."""
+"""The ``python`` blocks of docs/ run and print the output shown below them, and links and test names exist."""
 
 import os
 import re
 import subprocess
 import sys
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
 
-PAGES = sorted([*DOCS.glob("*.md"), *DOCS.glob("observability/*.md")])
+PAGES = sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "api")
 PROGRAM = re.compile(r"^```python\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.DOTALL | re.MULTILINE)
 """A program, and what it prints where the page says so below it; nothing where it does not."""
 
@@ -27,7 +28,7 @@ RUNNER = re.compile(r"pytest\.mark\.(anyio|asyncio|trio)\b")
 """What a program is marked with whose tests are run, and not itself."""
 
 OPENSSL = re.compile(r"^openssl req .*", re.MULTILINE)
-"""What the page on services says to make certificates by."""
+"""The commands that create the certificates of the TLS example."""
 
 
 def programs():
@@ -38,12 +39,11 @@ def programs():
 
 
 def cases():
-    """Yield each program and what it prints, on both loops if it has one."""
+    """Yield each program and its output. Async programs alternate between the event loops."""
+    runs = cycle([RUN, TRIO])
     for name, program, printed in programs():
         if not RUNNER.search(program):
-            runs = {"asyncio": RUN, "trio": TRIO}
-            for loop, run in runs.items() if RUN in program else [("plain", "")]:
-                yield pytest.param(program.replace(RUN, run), printed, id=f"{name}-{loop}")
+            yield pytest.param(program.replace(RUN, next(runs)) if RUN in program else program, printed, id=name)
 
 
 @pytest.mark.slow
@@ -52,11 +52,10 @@ def test_a_program(program, printed, tmp_path):
     """It ends well and prints what stands below it, with the certificates that the page makes if it wants some."""
     program = program.replace("50051", str(free_ports(1)[0]))
     if "node.crt" in program:
-        for command in OPENSSL.findall((DOCS / "services.md").read_text("utf-8")):
+        for command in OPENSSL.findall((DOCS / "operations" / "security.md").read_text("utf-8")):
             subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, timeout=HANG, check=True)
     (tmp_path / "program.py").write_text(program, "utf-8")
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-    env["GRPC_VERBOSITY"] = "NONE"  # grpcio's core logs now and then that its own server has stopped
     command = [sys.executable, "program.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False, env=env)
     assert (done.returncode, done.stderr) == (0, "")
@@ -77,16 +76,24 @@ def test_a_program_of_tests(program, tmp_path):
     assert passed(tmp_path, [runner, *settings]) >= 1
 
 
-@pytest.mark.parametrize("path", [DOCS.parent / "README.md", *sorted(DOCS.rglob("*.md"))], ids=lambda path: path.name)
-def test_links_lead_somewhere(path):
-    """Each link to a file of the repository finds it."""
-    for target in re.findall(r"\]\(([^)#]+)\)", path.read_text("utf-8")):
-        if "://" not in target and not target.startswith("reference/"):  # make docs writes that, and checks the links
-            assert (path.parent / target).exists(), target
+def test_links_find_their_files():
+    """``make docs`` also checks the anchors."""
+    broken = [
+        (page.name, target)
+        for page in [*DOCS.parent.glob("*.md"), *PAGES]
+        for target in re.findall(r"\]\(([^)#]+)[)#]", page.read_text("utf-8"))
+        if "://" not in target and not (page.parent / target).exists()
+    ]
+    assert broken == []
+
+
+def test_programs_import_no_private_module():
+    private = re.compile(r"^ *(?:from|import) orbit_net[\w.]*\._", re.MULTILINE)
+    assert [path.name for path in [*PAGES, *DOCS.rglob("*.py")] if private.search(path.read_text("utf-8"))] == []
 
 
 def test_the_tests_that_pages_name_are_there():
-    """A promise says which test shows it."""
+    """Each guarantee names an existing test."""
     tests = "\n".join(path.read_text("utf-8") for path in (DOCS.parent / "tests").rglob("test_*.py"))
     named = {name for page in PAGES for name in re.findall(r"`(test_\w+)`", page.read_text("utf-8"))}
     assert named

@@ -1,4 +1,4 @@
-"""Each procedure of docs/runbook.md, run by the commands on the page against real processes under load."""
+"""Each procedure of docs/operations/runbook.md, run by the commands on the page against real processes under load."""
 
 import json
 import re
@@ -21,7 +21,7 @@ from support.patience import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "runbook.md").read_text("utf-8")
 SECTIONS = {
     section.partition("\n")[0]: re.findall(r"^ *orbit-net (.+)$", section, re.MULTILINE)
     for section in PAGE.split("\n## ")[1:]

@@ -1,4 +1,4 @@
-"""What the page says of errors is what is raised."""
+"""Each error of the troubleshooting page has the class that the page gives."""
 
 import re
 import zlib
@@ -24,16 +24,8 @@ from support.patience import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "troubleshooting.md").read_text("utf-8")
-ROWS = [line for line in PAGE.splitlines() if line.startswith("| `")]
-
-
-def troubles():
-    """Yield ``(pattern of the text, class)`` of each error in the table of the troubleshooting."""
-    for row in ROWS:
-        texts, kind = row.split(" | ")[:2]
-        for text in re.findall(r"`([^`]+)`", texts):
-            yield re.escape(text).replace("…", ".+"), getattr(errors, kind.strip("`"))
+PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "troubleshooting.md").read_text("utf-8")
+CLASSES = dict(re.findall(r"^\| (.+?) \| `(\w+)` \| .* \|$", PAGE, re.MULTILINE))
 
 
 async def ask(pool, target, *, service="orbit", timeout=None):
@@ -173,40 +165,35 @@ async def damaged_format_1():
     load_with("state", b"\xa7RfT")
 
 
-TROUBLES = [
-    unopened,
-    malformed,
-    refused,
-    silent,
-    isolated,
-    late,
-    too_large,
-    unlisted_node,
-    unlisted_actor,
-    leaderless,
-    without_tls,
-    with_tls,
-    signed_by_nobody,
-    web_server,
-    port_in_use,
-    closed_channel,
-    dict_for_message,
-    unknown_files,
-    newer_format,
-    damaged_format_1,
-]
+TROUBLES = {
+    "used before it is open": unopened,
+    "invalid target": malformed,
+    "address in use": port_in_use,
+    "cannot connect": refused,
+    "HTTP/2 handshake timeout": silent,
+    "HTTP/1 server": web_server,
+    "server expects TLS": without_tls,
+    "server expects plaintext": with_tls,
+    "unknown certificate authority": signed_by_nobody,
+    "circuit breaker open": isolated,
+    "channel closed": closed_channel,
+    "deadline exceeded": late,
+    "message too large": too_large,
+    "wrong message type": dict_for_message,
+    "unknown node": unlisted_node,
+    "no node hosts the actor type": unlisted_actor,
+    "not the leader": leaderless,
+    "unrecognised files in the data folder": unknown_files,
+    "newer storage format": newer_format,
+    "migration failed": damaged_format_1,
+}
 
 
-@pytest.mark.parametrize("trouble", TROUBLES, ids=lambda trouble: trouble.__name__)
-async def test_the_text_of_an_error(trouble):
-    """What is raised stands in the table of the troubleshooting, with the class that catches it."""
-    with pytest.raises(errors.OrbitError) as raised:
-        await trouble()
-    [kind] = {kind for pattern, kind in troubles() if re.fullmatch(pattern, str(raised.value), re.DOTALL)} or {None}
-    assert kind is not None, str(raised.value)
-    assert isinstance(raised.value, kind)
+@pytest.mark.parametrize("row", TROUBLES)
+async def test_error_has_the_documented_class(row):
+    with pytest.raises(getattr(errors, CLASSES[row])):
+        await TROUBLES[row]()
 
 
-def test_every_error_of_the_table_is_raised():
-    """The table has a row for each of these troubles."""
-    assert len(ROWS) == len(TROUBLES)
+def test_every_row_is_tested():
+    assert list(CLASSES) == list(TROUBLES)

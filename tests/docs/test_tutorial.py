@@ -97,7 +97,7 @@ class Reader:
         )
         if "1000" in command:
             assert (done.returncode, done.stdout) == (1, "")
-            assert "there is not so much" in done.stderr
+            assert "insufficient funds" in done.stderr
         else:
             assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
         self._printed += done.stdout

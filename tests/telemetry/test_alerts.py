@@ -11,7 +11,7 @@ from support.promql import read_rules
 
 pytestmark = [pytest.mark.once, needs_promtool, pytest.mark.slow]
 
-ALERTS = Path(__file__).parents[2] / "docs" / "observability" / "alerts.yml"
+ALERTS = Path(__file__).parents[2] / "docs" / "deploy" / "alerts.yml"
 NAMES = [
     rule["alert"]
     for group in read_rules(ALERTS.read_text("utf-8"))["groups"]

@@ -14,7 +14,7 @@ from support.promql import asked_for, read_rules
 
 pytestmark = pytest.mark.once
 
-FOLDER = Path(__file__).parents[2] / "docs" / "observability"
+FOLDER = Path(__file__).parents[2] / "docs" / "deploy"
 DASHBOARDS = sorted((FOLDER / "dashboards").glob("*.json"))
 ALERTS = FOLDER / "alerts.yml"
 GROUPS = read_rules(ALERTS.read_text("utf-8"))["groups"]

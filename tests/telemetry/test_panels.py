@@ -16,7 +16,7 @@ from support.promql import read_rules
 
 pytestmark = [pytest.mark.anyio, pytest.mark.stress, needs_prometheus]
 
-FOLDER = Path(__file__).parents[2] / "docs" / "observability"
+FOLDER = Path(__file__).parents[2] / "docs" / "deploy"
 ALERTS = FOLDER / "alerts.yml"
 NOTHING = {"Longest doubt", "Recoveries", "Tried again: transparent"}
 """What does not happen there: nodes that are restarted, and streams that a server has not seen."""

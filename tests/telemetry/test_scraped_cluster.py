@@ -13,7 +13,7 @@ from support.prometheus_server import eventually, needs_prometheus, prometheus
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.stress, needs_etcd, needs_prometheus]
 
-ALERTS = Path(__file__).parents[2] / "docs" / "observability" / "alerts.yml"
+ALERTS = Path(__file__).parents[2] / "docs" / "deploy" / "alerts.yml"
 FIRING = 'ALERTS{alertname="OrbitRaftNoLeader", alertstate="firing"}'
 
 

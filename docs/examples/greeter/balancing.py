@@ -9,7 +9,7 @@ from orbit_net.server import Server
 
 
 class Greeter(GreeterBase):
-    """Says where it is."""
+    """Responds with its location."""
 
     def __init__(self, place: str) -> None:
         self._place = place
@@ -29,7 +29,7 @@ async def main() -> None:
         targets = [target for server in (north, south, west) for target in await server.listen("127.0.0.1:0")]
         async with Channel("static:" + ",".join(targets), balancing=RoundRobin()) as channel:
             stub, seen = GreeterStub(channel), set[str]()
-            while len(seen) < len(targets):  # who is not connected yet is left out of the turn
+            while len(seen) < len(targets):  # round robin skips servers that are still connecting
                 seen.add((await stub.say(Hello())).text)
             print(*sorted(seen), sep="\n")
 

@@ -1,4 +1,4 @@
-"""The four kinds of calls, each in its simplest form, and a status that says no."""
+"""The four kinds of call, and an error status."""
 
 from collections.abc import AsyncIterator
 
@@ -16,23 +16,23 @@ class Greeter(GreeterBase):
     """Says hello, in four ways."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greet one: a message in, a message out."""
+        """Unary: one request, one response."""
         if not request.name:
-            current_call().abort(Status.INVALID_ARGUMENT, "nobody has no name")
+            current_call().abort(Status.INVALID_ARGUMENT, "the name is empty")
         return Reply(text=f"Hello, {request.name}")
 
     async def repeat(self, request: Hello) -> AsyncIterator[Reply]:
-        """Greet one three times: what the generator yields is sent."""
+        """Server streaming: each yielded message is sent."""
         for number in (1, 2, 3):
             yield Reply(text=f"{number}: hello, {request.name}")
 
     async def gather(self, requests: AsyncIterator[Hello]) -> Reply:
-        """Greet all of them: the iterator ends where the client ends."""
+        """Client streaming: the iterator ends when the client half-closes."""
         names = [request.name async for request in requests]
         return Reply(text=f"Hello, {' and '.join(names)}")
 
     async def chat(self, stream: ServerStream[Hello, Reply]) -> None:
-        """Greet each as it comes: receive and send in any order."""
+        """Bidirectional: receive and send in any order."""
         async for request in stream:
             await stream.send_message(Reply(text=f"Hello, {request.name}"))
 
@@ -69,4 +69,5 @@ async def main() -> None:
             await call(GreeterStub(channel))
 
 
-anyio.run(main)
+if __name__ == "__main__":
+    anyio.run(main)

@@ -1,4 +1,4 @@
-"""Calls that are tried again, and calls that take too long."""
+"""Retries and deadlines."""
 
 import anyio
 
@@ -11,10 +11,10 @@ from orbit_net.status import Status
 
 
 class Greeter(GreeterBase):
-    """Has a bad day."""
+    """An unreliable service."""
 
     async def say(self, request: Hello) -> Reply:
-        """Greet who asks for the third time; let Bob wait."""
+        """Succeed on the third attempt, and never respond to Bob."""
         if request.name == "Bob":
             await anyio.sleep(3600)
         if current_call().previous_attempts < 2:

@@ -1,4 +1,4 @@
-"""TLS, and tokens that say who calls. The certificate is made for the occasion, by openssl."""
+"""TLS and bearer tokens, with a temporary certificate from openssl."""
 
 import subprocess
 import tempfile
@@ -13,11 +13,11 @@ from orbit_net.interceptors import BearerAuthentication, BearerToken, current_id
 from orbit_net.server import Server
 
 USERS = {"6f1c": "Ada"}
-"""Who has which token; a real server asks somebody."""
+"""Users by token. A real server would query an identity provider."""
 
 
 class Greeter(GreeterBase):
-    """Knows who calls."""
+    """Greets the authenticated user."""
 
     async def say(self, request: Hello) -> Reply:
         """Greet the caller, whatever name the request has."""
@@ -25,12 +25,12 @@ class Greeter(GreeterBase):
 
 
 async def verify(token: str) -> str | None:
-    """Return who has a token, or None."""
+    """Return the user of a token, or None."""
     return USERS.get(token)
 
 
 def make_certificate(folder: str) -> tuple[str, str]:
-    """Make a certificate for this machine that is signed by itself; return its file and that of its key."""
+    """Create a self-signed certificate, and return its file and key file."""
     certificate, key = f"{folder}/server.crt", f"{folder}/server.key"
     kind = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
     name = ["-subj", "/CN=greeter", "-addext", "subjectAltName=IP:127.0.0.1"]

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.anyio
 
 
 class Greeter(GreeterBase):
-    """What is tested."""
+    """The service under test."""
 
     async def say(self, request: Hello) -> Reply:
         """Greet one."""
@@ -23,13 +23,13 @@ class Greeter(GreeterBase):
 
 
 async def test_greets() -> None:
-    """Who has a name is greeted by it."""
+    """The response contains the name."""
     async with ChannelFor([Greeter()]) as channel:
         assert await GreeterStub(channel).say(Hello(name="Ada")) == Reply(text="Hello, Ada")
 
 
 async def test_refuses() -> None:
-    """Who has none is told so."""
+    """An empty name is rejected."""
     async with ChannelFor([Greeter()]) as channel:
         with pytest.raises(RpcError, match="nobody has no name"):
             await GreeterStub(channel).say(Hello())

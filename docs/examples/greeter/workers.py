@@ -1,4 +1,4 @@
-"""Two processes that serve at one address, and a client that meets both."""
+"""Two worker processes on one address."""
 
 import os
 import signal
@@ -28,7 +28,7 @@ def make_server() -> Server:
 
 
 async def main() -> None:
-    """Serve, greet until every process has answered, and end as a program does that the system ends."""
+    """Serve, call until every worker has responded, then shut down gracefully."""
     async with anyio.create_task_group() as tasks:
         [target] = await tasks.start(partial(serve_workers, make_server, "127.0.0.1:0", workers=WORKERS))
         greetings: set[str] = set()

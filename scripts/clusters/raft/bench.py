@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import platform
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import anyio
-from benchmarks.machine import this_machine
+from benchmarks.machine import this_machine, time_of_day
+from benchmarks.page import write_section
 
 from clusters.etcd import find_etcd
 from clusters.processes import WARM_UP, cpu_seconds
@@ -20,13 +22,12 @@ _VALUE = "x" * 100
 _HEAD = (
     "| cluster | clients | proposals/s | p50 ms | p99 ms | CPU µs per entry, three nodes |\n|---|---|---|---|---|---|"
 )
-_TEXT = """# Raft
+_TEXT = """# Raft on {python}
 
-Three nodes and the client on one machine, a process each; values of 100 bytes. The client is the same Python process
-for etcd. *Durable* is a log on disk, synced before an entry counts. Measured by `make bench-raft`, {seconds:g} s a
+Three nodes and a Python client, one process each on one machine, with 100-byte values. *Durable* syncs the log
+before an entry counts. Measured by `make bench-raft`, {seconds:g} s a
 row; {machine}.
-Other work made a load average of {load:.1f} before it began: where that is near the number of cores, or above it, rates
-and latencies are those of a busy machine, and the CPU time is what to compare.
+{date}, at an initial load average of {load:.1f}. On a busy machine, compare CPU time rather than rates.
 """
 
 Put = Callable[[str, str], Awaitable[object]]
@@ -34,7 +35,8 @@ Put = Callable[[str, str], Awaitable[object]]
 
 async def bench(seconds: float, output: Path | None) -> None:
     """Print the table."""
-    lines = [_TEXT.format(seconds=seconds, machine=this_machine(), load=os.getloadavg()[0]), _HEAD]
+    python, load = platform.python_implementation(), os.getloadavg()[0]
+    lines = [_TEXT.format(python=python, seconds=seconds, machine=this_machine(), date=time_of_day(), load=load), _HEAD]
     print(*lines, sep="\n", flush=True)
 
     def say(line: str) -> None:
@@ -58,7 +60,7 @@ async def bench(seconds: float, output: Path | None) -> None:
                 await _load(etcd.put, 8, WARM_UP)
                 await _measure("etcd, durable", etcd.put, etcd.processes.pids, seconds, say)
     if output is not None:
-        output.write_text("\n".join(lines) + "\n", "utf-8")
+        write_section(f"raft-{python.lower()}", "\n".join(lines), output)
 
 
 async def _warm_up(cluster: Cluster) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import tempfile
 import time
 from collections.abc import Callable
@@ -10,7 +11,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import anyio
-from benchmarks.machine import this_machine
+from benchmarks.machine import this_machine, time_of_day
+from benchmarks.page import write_section
 
 from clusters.processes import WARM_UP, cpu_seconds
 from clusters.transactions.bank import account, move
@@ -28,19 +30,19 @@ _HEAD = (
     "|---|---|---|---|---|---|---|---|---|---|"
 )
 _AT_A_TIME = (1, 64)
-_TEXT = """# Distributed transactions
+_TEXT = """# Distributed transactions on {python}
 
-One coordinator and 2 or 5 participants, a process each on one machine; every transaction changes one account on each
-participant. *Durable* is a log on disk on both sides: votes, decisions and commits wait for a sync, those that come
-together for one. Measured by `make bench-tx`, {seconds:g} s a row; {machine}.
-Other work made a load average of {load:.1f} before it began: where that is near the number of cores, or above it, rates
-and latencies are those of a busy machine, and the CPU time is what to compare.
+One coordinator and 2 or 5 participants, one process each on one machine. A transaction changes one account on each
+participant. *Durable* syncs votes, decisions and commits, with group commit.
+Measured by `make bench-tx`, {seconds:g} s a row; {machine}.
+{date}, at an initial load average of {load:.1f}. On a busy machine, compare CPU time rather than rates.
 """
 
 
 def bench(seconds: float, output: Path | None) -> None:
     """Print the table. This process coordinates; the participants are processes of their own, on the same loop."""
-    lines = [_TEXT.format(seconds=seconds, machine=this_machine(), load=os.getloadavg()[0]), _HEAD]
+    python, load = platform.python_implementation(), os.getloadavg()[0]
+    lines = [_TEXT.format(python=python, seconds=seconds, machine=this_machine(), date=time_of_day(), load=load), _HEAD]
     print(*lines, sep="\n", flush=True)
 
     def say(line: str) -> None:
@@ -54,7 +56,7 @@ def bench(seconds: float, output: Path | None) -> None:
                     path = Path(directory) if durable else None
                     anyio.run(_measure, backend, path, participants, seconds, say, backend=backend)
     if output is not None:
-        output.write_text("\n".join(lines) + "\n", "utf-8")
+        write_section(f"transactions-{python.lower()}", "\n".join(lines), output)
 
 
 async def _measure(

@@ -156,7 +156,7 @@ def test_what_is_gathered_is_the_same():
 
 
 def test_every_name_in_the_documented_table_can_be_imported():
-    page = (Path(__file__).parents[3] / "docs" / "orbit-rs.md").read_text("utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "migration" / "orbit-rs.md").read_text("utf-8")
     rows = [line.split(" | ") for line in page.partition("## Names")[2].partition("\n## ")[0].splitlines()]
     names = {name for row in rows if len(row) == 3 for name in re.findall(r"`(\w+)", row[1])}
     assert "RaftConsensusStub" in names

@@ -11,7 +11,7 @@ import orbit_net.grpclib
 
 pytestmark = pytest.mark.once
 
-PAGE = Path(__file__).parents[3] / "docs" / "migration-grpclib.md"
+PAGE = Path(__file__).parents[3] / "docs" / "migration" / "grpclib.md"
 OURS = {"handlers", "sockets", "tls"}
 """Modules that only the others here import."""
 MODULES = sorted(

@@ -23,14 +23,14 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 
 @pytest.mark.once
-@pytest.mark.parametrize("page", ["interceptors", *sorted(page.name for page in DOCS.glob("*.md"))])
+@pytest.mark.parametrize("page", ["interceptors", "grpc/interceptors.md"])
 def test_the_documented_order(page):
     """Wherever both are named in a list, the authentication comes first."""
     text = orbit_net.interceptors.__doc__ if page == "interceptors" else (DOCS / page).read_text("utf-8")
     lists = [
         one for one in re.findall(r"interceptors=\[.*?\]|in this order.*", text, re.DOTALL) if "ConcurrencyLimit" in one
     ]
-    assert lists or page not in ("interceptors", "services.md")
+    assert lists
     assert [one for one in lists if one.find("BearerAuthentication") > one.index("ConcurrencyLimit")] == []
 
 

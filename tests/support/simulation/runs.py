@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 import subprocess
 import sys
 import time
@@ -16,10 +15,9 @@ import pytest
 
 from support.simulation.broken import Broken
 
-__all__ = ["assert_repeated", "assert_seen", "command", "retold", "run_seeds", "seeds_on_page", "told"]
+__all__ = ["assert_repeated", "assert_seen", "command", "retold", "run_seeds", "told"]
 
 TESTS = Path(__file__).parents[2]
-PAGE = TESTS.parent / "docs/testing-faults.md"
 
 SEEDS = 20
 """How many seeds may be tried before a bug counts as not seen: a change of the code changes what happens at a seed."""
@@ -94,9 +92,3 @@ def assert_seen(simulate, bug):
         except Broken:
             return
     pytest.fail(f"{SEEDS} seeds from {bug.seed} on do not show it")
-
-
-def seeds_on_page(section):
-    """Return the planted bugs in a section of the documentation, each with the number of its seeds."""
-    text = PAGE.read_text("utf-8").partition(f"\n## {section}\n")[2].partition("\n## ")[0]
-    return {name: int(seeds) for name, seeds in re.findall(r"^\| (.+?) \| (\d+) \|$", text, re.MULTILINE)}

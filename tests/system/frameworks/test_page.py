@@ -1,4 +1,4 @@
-"""The programs of docs/frameworks.md run by the commands below them, and answer by calls to a server."""
+"""The programs of docs/grpc/frameworks.md run by the commands below them, and answer by calls to a server."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from support.patience import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 
-PAGE = (Path(__file__).parents[3] / "docs" / "frameworks.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "grpc" / "frameworks.md").read_text("utf-8")
 PROGRAMS = re.findall(r"^```py\n# app\.py\n(.*?)^```\n\n```sh\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 CELLS = re.findall(r"^```py\n# a cell\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 BLOCKS = re.findall("^```py\n", PAGE, re.MULTILINE)

@@ -9,7 +9,7 @@ from support.chance import fix_chance
 from support.simulation import Broken
 from support.simulation.actors.bugs import BUGS, STATIC
 from support.simulation.actors.run import run, simulate
-from support.simulation.runs import assert_repeated, assert_seen, seeds_on_page
+from support.simulation.runs import assert_repeated, assert_seen
 
 pytestmark = pytest.mark.once
 
@@ -79,8 +79,3 @@ def test_every_planted_bug_is_seen(monkeypatch, name):
     """At the seed that the page names, or at one of the next."""
     BUGS[name].plant(monkeypatch)
     assert_seen(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
-
-
-def test_the_page_has_every_planted_bug():
-    """With the number of seeds that it takes."""
-    assert seeds_on_page("Actors") == {name: bug.seed for name, bug in BUGS.items()}

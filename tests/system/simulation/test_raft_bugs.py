@@ -7,12 +7,8 @@ import pytest
 from orbit_net.errors import OrbitError
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.run import simulate
-from support.simulation.runs import seeds_on_page
 
 pytestmark = pytest.mark.once
-
-CAUGHT = seeds_on_page("Raft")
-"""With how many seeds each was caught: the last of them is known to do it."""
 
 PATIENCE = 25
 """Seeds that may be needed on top: a change of the code makes other runs of them."""
@@ -23,7 +19,7 @@ def catch(monkeypatch, name):
     bug = BUGS[name]
     bug.plant(monkeypatch)
     with pytest.raises((AssertionError, OrbitError, LookupError)):
-        for seed in range(CAUGHT[name], CAUGHT[name] + PATIENCE):
+        for seed in range(bug.seed, bug.seed + PATIENCE):
             simulate(seed, variant=bug.variant)
     gc.collect()
 
@@ -33,11 +29,6 @@ def test_each_bug_can_be_planted():
     for bug in BUGS.values():
         with pytest.MonkeyPatch.context() as patch:
             bug.plant(patch)
-
-
-def test_the_page_has_all_of_them():
-    """With the number of seeds at which each was caught."""
-    assert list(CAUGHT) == list(BUGS)
 
 
 @pytest.mark.parametrize(

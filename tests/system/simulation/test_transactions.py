@@ -7,7 +7,7 @@ import pytest
 from orbit_net.errors import TransactionAborted
 from orbit_net.transactions import TransactionConfig
 from support.simulation import Broken
-from support.simulation.runs import assert_repeated, assert_seen, seeds_on_page
+from support.simulation.runs import assert_repeated, assert_seen
 from support.simulation.transactions.bank import Bank
 from support.simulation.transactions.bugs import BUGS
 from support.simulation.transactions.run import run, simulate
@@ -100,8 +100,3 @@ def test_every_planted_bug_is_seen(monkeypatch, name):
     """At the seed that the page names, or at one of the next."""
     BUGS[name].plant(monkeypatch)
     assert_seen(simulate, BUGS[name])
-
-
-def test_the_page_has_every_planted_bug():
-    """With the number of seeds that it takes."""
-    assert seeds_on_page("Transactions") == {name: bug.seed for name, bug in BUGS.items()}

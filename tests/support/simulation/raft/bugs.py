@@ -191,7 +191,7 @@ BUGS = {
         ABSENCES,
     ),
     "nobody asks whether the number of the cluster is right": Bug(
-        RaftCore, "_learn", "self.kinship.confirm(response.claim)", "pass", ABSENCES
+        RaftCore, "_learn", "self.kinship.confirm(response.claim)", "pass", ABSENCES, seed=37
     ),
     "each change of the members has another number": Bug(ClusterId, "sign", "self.number or ", "", CHANGES),
     # --- lost disks

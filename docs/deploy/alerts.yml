@@ -1,0 +1,110 @@
+# Prometheus rules for programs that use orbit_net: name this file under rule_files. docs/reference/metrics.md
+# says what each metric is.
+groups:
+  - name: orbit_net calls
+    rules:
+      # Server errors only, not invalid requests.
+      - record: job_method:grpc_server_call_errors:ratio_rate5m
+        expr: sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count{grpc_status=~"UNKNOWN|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m])) / sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count[5m]))
+      - record: job_method:grpc_server_call_duration_seconds:p99_rate5m
+        expr: histogram_quantile(0.99, sum by (job, grpc_method, le) (rate(grpc_server_call_duration_seconds_bucket[5m])))
+      - alert: OrbitCallsFail
+        expr: job_method:grpc_server_call_errors:ratio_rate5m > 0.05
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.grpc_method }} of {{ $labels.job }} fails: {{ $value | humanizePercentage }} of its calls"
+          description: Look for the statuses on the dashboard of calls, and for the reason in the log of the server.
+      - alert: OrbitCallsSlow
+        expr: job_method:grpc_server_call_duration_seconds:p99_rate5m > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.grpc_method }} of {{ $labels.job }} is slow: one call in a hundred takes {{ $value | humanizeDuration }} or more"
+          description: One second is for calls with one answer. Give methods that stream, or wait by design, a rule of their own.
+      - alert: OrbitClientCallsFail
+        expr: sum by (job, grpc_target) (rate(grpc_client_call_duration_seconds_count{grpc_status=~"UNAVAILABLE|DEADLINE_EXCEEDED"}[5m])) / sum by (job, grpc_target) (rate(grpc_client_call_duration_seconds_count[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} does not reach {{ $labels.grpc_target }}: {{ $value | humanizePercentage }} of its calls fail, retries included"
+          description: Compare with what the servers there say of themselves. Where they are well, it is the network or the load between.
+      - alert: OrbitManyRetries
+        expr: sum by (job, grpc_target) (rate(grpc_client_call_retries_sum[5m])) / sum by (job, grpc_target) (rate(grpc_client_attempt_started_total[5m])) > 0.2
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts of {{ $labels.job }} at {{ $labels.grpc_target }} are retries"
+          description: Callers do not see it yet, and the servers have so much more to do.
+  - name: orbit_net connections
+    rules:
+      - alert: OrbitBreakerOpen
+        expr: max by (job, instance, grpc_target) (orbit_breaker_open) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has given up {{ $labels.grpc_target }} for now"
+          description: Its calls there have failed in a row. The circuit breaker tries again by itself; look at that endpoint.
+      - alert: OrbitServerRefusesClients
+        expr: sum by (job, instance) (rate(orbit_server_connections_refused_total[5m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} turns clients away"
+          description: There are as many connections as ConnectionLimits allows, or TLS handshakes fail. The log of the server says which.
+  - name: orbit_net clusters
+    rules:
+      - alert: OrbitRaftNoLeader
+        expr: max by (job) (orbit_raft_leads) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} leads: nothing is committed"
+          description: A majority of the nodes must reach each other. Look for nodes that are down, and for the elections in their logs.
+      - alert: OrbitRaftNodeAlone
+        expr: max by (job, orbit_node) (orbit_raft_knows_leader) == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} knows no leader"
+          description: It reaches no majority. Where the others have a leader, it is the network between them, or it was removed.
+      - alert: OrbitRaftElections
+        expr: max by (job) (changes(orbit_raft_term[10m])) > 3
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} elects leaders again and again: {{ $value }} terms in ten minutes"
+          description: Each election is a moment without commits. Slow disks, busy processors and timeouts that are too short do that.
+      - alert: OrbitRaftApplyLag
+        expr: max by (job, orbit_node) (orbit_raft_apply_lag) > 1000
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} is behind: {{ $value }} committed entries wait for its state machine"
+          description: What it reads may be old, and what waits takes memory. Its state machine is slower than what comes.
+      - alert: OrbitTransactionsInDoubt
+        expr: max by (job, orbit_node) (time() - orbit_transactions_in_doubt_since_seconds and orbit_transactions_in_doubt > 0) > 60
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} waits for the decision of a transaction since {{ $value | humanizeDuration }}"
+          description: Its actors are locked until the coordinator answers. Bring that node back, with its log.
+      - alert: OrbitInvocationsFail
+        expr: sum by (job, orbit_actor) (rate(orbit_invocation_duration_seconds_count{orbit_side="client", orbit_outcome!~"value|InvocationFailed"}[5m])) / sum by (job, orbit_actor) (rate(orbit_invocation_duration_seconds_count{orbit_side="client"}[5m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the invocations of {{ $labels.orbit_actor }} by {{ $labels.job }} do not reach it"
+          description: What the actors themselves raise is not among them. Their nodes are down or full, or the directory does not answer.
