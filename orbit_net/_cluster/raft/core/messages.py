@@ -278,11 +278,11 @@ class Ready:
     """The work that the Raft core asks its driver to do.
 
     1. Send ``messages`` at any time.
-    2. If :attr:`persists`, persist ``hard_state``, ``snapshot`` and ``entries``, in this order. An entry replaces those
-    stored at its index and above; a snapshot replaces the whole log.
+    2. If :attr:`persists`, persist ``hard_state``, ``snapshot`` and ``entries``, in this order. An entry replaces
+       those stored at its index and above; a snapshot replaces the whole log.
     3. Then send ``messages_after_persist`` and, if :attr:`persists`, call :meth:`RaftCore.advance`.
-    4. Restore the state machine from ``snapshot``, then apply ``committed`` in order. This may precede step 2, because
-    all of it is already durable on this node or on a majority.
+    4. Restore the state machine from ``snapshot``, then apply ``committed`` in order. This may precede step 2,
+       because all of it is already durable on this node or on a majority.
 
     The core may be stepped between 2 and 3. Until ``advance``, further ``Ready`` objects have nothing to persist.
     """
