@@ -171,7 +171,7 @@ def test_grpclib_default_tls_context():
 @relies_on("_raw_socket")
 def test_anyio_socket_provider():
     """_rpc/transport/socket_stream.py: implements this property to get anyio's socket attributes."""
-    assert "_raw_socket" in anyio.abc.SocketStream.__abstractmethods__
+    assert anyio.abc.SocketStream._raw_socket.__isabstractmethod__
 
 
 @relies_on("_must_rewrite")

@@ -68,8 +68,8 @@ def leaks(owner):
         found.append(f"{len(owner.timers)} timers")
     if hasattr(owner, "subchannel") and owner.subchannel.waiting:
         found.append(f"{owner.subchannel.waiting} waiting calls")
-    if hasattr(owner, "_workers") and owner._workers.busy:
-        found.append(f"{owner._workers!r}")
+    if hasattr(owner, "_handler_pool") and owner._handler_pool.busy:
+        found.append(f"{owner._handler_pool!r}")
     return found
 
 

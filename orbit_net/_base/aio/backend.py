@@ -118,7 +118,7 @@ def running_loop() -> Any:
         if loop is None:
             raise
         return loop
-    return token.native_token
+    return getattr(token, "native_token", token)
 
 
 def is_main_task() -> bool:

@@ -1,4 +1,4 @@
-"""Accepting connections, whatever the system and the clients do."""
+"""The accept loop: admits connections, and survives errors of the system and of clients."""
 
 from __future__ import annotations
 
@@ -33,20 +33,19 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.server")
 
 _BURST: Final = 64
-"""Connections that are accepted before other tasks get a turn."""
-_PAUSE: Final = 0.1
-"""Seconds to wait when the system has no more file descriptors or memory: trying at once would only burn the CPU."""
-_PATIENCE: Final = 0.1
-"""Seconds that a process has to accept its connections before others do it."""
-_CLIENTS_FAULT: Final = frozenset({errno.ECONNABORTED, errno.ECONNRESET, errno.EPROTO})
-"""What says nothing about the next connection; all else may last."""
+"""Connections accepted before yielding to the event loop."""
+_BACKOFF: Final = 0.1
+"""Seconds to back off when the system is out of file descriptors or memory."""
+_STAND_IN_DELAY: Final = 0.1
+"""Seconds that another worker gets to accept from its own socket before this one does."""
+_CLIENT_ERRORS: Final = frozenset({errno.ECONNABORTED, errno.ECONNRESET, errno.EPROTO})
+"""Errors of a single connection, which need no backoff."""
 
 
 class Acceptor:
-    """Hands each connection that is admitted to ``serve`` in a task of its own, until it is told to stop.
+    """Accepts connections and runs ``serve`` for each admitted one in its own task.
 
-    ``busy`` counts the connections that were accepted and not served to their end yet, and the listeners that are being
-    closed; ``on_idle`` is called when it falls to 0.
+    ``busy`` counts open connections and listeners that are closing. ``on_idle`` is called when it falls to 0.
     """
 
     def __init__(
@@ -66,7 +65,7 @@ class Acceptor:
         self._failing = LogRateLimiter(OUTAGE)
 
     def start(self, tasks: Tasks, listener: Listener[Any], *, stands_in: bool = False) -> None:
-        """Begin to accept from ``listener``; who ``stands_in`` takes what another process has left there."""
+        """Start accepting from ``listener``. With ``stands_in``, accept only what another worker leaves queued."""
         scope = self._accepting[listener] = anyio.CancelScope(shield=True)
         self._tasks = tasks
         raw = _raw(listener)
@@ -77,7 +76,7 @@ class Acceptor:
             tasks.start_soon(self._accept_queued, tasks, listener, raw, scope, stands_in)
 
     def stop(self) -> None:
-        """Accept what has connected by now, and close all listeners. Does not wait."""
+        """Accept the connections that are already queued, then close all listeners. Does not wait."""
         for listener, scope in self._accepting.items():
             assert self._tasks is not None
             self.busy += 1
@@ -87,23 +86,23 @@ class Acceptor:
                 scope.cancel()
         self._accepting.clear()
 
-    # --- from a socket -----------------------------------------------------------------------------
+    # --- socket listeners ---
 
     async def _accept_queued(
         self, tasks: Tasks, listener: Any, raw: socket, scope: anyio.CancelScope, stands_in: bool
     ) -> None:
-        """Accept until ``scope`` is cancelled, then what is queued, and close the socket at once.
+        """Accept until ``scope`` is cancelled, then empty the accept queue and close the socket.
 
-        The system resets what is in the queue of a socket that is closed. Only waiting is cancelled here: an accept of
-        anyio's that is cancelled, or whose socket is closed, loses the connection that it has in its hands, and on
-        asyncio may leave the number of its descriptor to one that is accepted then.
+        Closing a socket resets its queued connections. Only the wait is cancellable: anyio's ``accept()`` loses a
+        connection when it is cancelled or its socket is closed, and on asyncio its descriptor number may then be
+        reused.
         """
         try:
             with scope:
                 while True:
                     await anyio.wait_readable(raw)
                     if stands_in:
-                        await anyio.sleep(_PATIENCE)
+                        await anyio.sleep(_STAND_IN_DELAY)
                     try:
                         self._take_queue(tasks, raw, _BURST)
                     except OSError as error:
@@ -111,10 +110,10 @@ class Acceptor:
             if isinstance(listener, UnixListener):
                 listener.unlink()
             try:
-                # Not more than there was room for: clients that go on coming would keep the socket open.
+                # At most the backlog, or a steady stream of clients would keep the socket open.
                 self._take_queue(tasks, raw, 0 if stands_in else self._backlog)
             except OSError as error:
-                _log.warning("accepting what was queued failed: %s", error)
+                _log.warning("failed to accept queued connections at shutdown: %s", error)
         finally:
             raw.close()
             with anyio.CancelScope(shield=True):
@@ -122,14 +121,14 @@ class Acceptor:
             if listener not in self._accepting:
                 self._done()
 
-    def _take_queue(self, tasks: Tasks, raw: socket, most: int) -> None:
-        for _ in range(most):
+    def _take_queue(self, tasks: Tasks, raw: socket, limit: int) -> None:
+        for _ in range(limit):
             try:
                 accepted, address = raw.accept()
-            # The queue is empty, or another process that shares the socket has taken what was there.
+            # The queue is empty, or another process that shares the socket emptied it.
             except BlockingIOError:
                 return
-            # What is refused gets no task and no stream: a flood of connections costs little more than their accepts.
+            # A rejected connection gets no task and no stream, which keeps a connection flood cheap.
             host = _host(address)
             if self._admit(host):
                 close_in_child(accepted)
@@ -143,17 +142,17 @@ class Acceptor:
             try:
                 prepare_socket(accepted, tcp_keepalive=self._tcp_keepalive)
             except OSError:
-                accepted.close()  # the client was gone before it was accepted
+                accepted.close()  # the client has already disconnected
             else:
                 await self._serve(SocketStream(accepted))
         finally:
             self.admission.leave(host)
             self._done()
 
-    # --- from any listener -------------------------------------------------------------------------
+    # --- other listeners ---
 
     async def _accept(self, tasks: Tasks, listener: Any, scope: anyio.CancelScope) -> None:
-        """Accept until the listener is closed; only that ends it."""
+        """Accept until the listener is closed."""
         with scope:
             while True:
                 try:
@@ -161,7 +160,7 @@ class Acceptor:
                 except anyio.ClosedResourceError:
                     return
                 except (OSError, anyio.BrokenResourceError) as error:
-                    # It was closed under the accept, which some systems tell as an error of the socket.
+                    # Some systems report a close during accept as a socket error.
                     if listener not in self._accepting:
                         return
                     await self._recover(error)
@@ -173,7 +172,7 @@ class Acceptor:
         try:
             with anyio.CancelScope(shield=True):
                 await listener.aclose()
-            # anyio's own listener does not wake an accept that was about to wait when it was closed.
+            # anyio's listener does not wake an accept that was about to wait when it was closed.
             accepting.cancel()
         finally:
             self._done()
@@ -187,7 +186,7 @@ class Acceptor:
             try:
                 prepare(transport, tcp_keepalive=self._tcp_keepalive)
             except OSError:
-                await transport.aclose()  # the client was gone before it was accepted
+                await transport.aclose()  # the client has already disconnected
             else:
                 await self._serve(transport)
             finally:
@@ -195,7 +194,7 @@ class Acceptor:
         finally:
             self._done()
 
-    # --- from either -------------------------------------------------------------------------------
+    # --- both ---
 
     def _done(self) -> None:
         self.busy -= 1
@@ -203,27 +202,27 @@ class Acceptor:
             self._on_idle()
 
     async def _recover(self, error: Exception) -> None:
-        """Wait as long as an error asks for: of the system, which may pass, or of a client that was gone already."""
-        # On trio, anyio shows every error of accept as a broken resource, that of too many open files included.
+        """Log an accept error, and back off unless it concerns only one client."""
+        # On trio, anyio wraps every accept error, EMFILE included, in BrokenResourceError.
         cause = error.__cause__ or error
-        if isinstance(cause, OSError) and cause.errno in _CLIENTS_FAULT:
+        if isinstance(cause, OSError) and cause.errno in _CLIENT_ERRORS:
             _log.debug("accepting a connection failed: %s", cause)
             await anyio.lowlevel.checkpoint()
         else:
             _log.log(self._failing.level(anyio.current_time()), "accepting a connection failed: %s", cause)
-            await anyio.sleep(_PAUSE)
+            await anyio.sleep(_BACKOFF)
 
     def _admit(self, host: str | None) -> bool:
-        """Count a connection of ``host``, or note that there is no room for it."""
-        # After accept, not before: connections that stay in the system's queue would time out at their clients, who
-        # would not know why; and the queue would hide from the log that there are too many.
+        """Count a connection from ``host``, or log its rejection and return False."""
+        # Checked after accept: a connection left in the accept queue would time out at the client, with no reason given
+        # to it and nothing in our log.
         refusal = self.admission.enter(host)
         if refusal is None:
             return True
-        tell_refusal(None, refusal)
+        emit_rejection(None, refusal)
         count = self.admission.to_log(anyio.current_time())
         if count:
-            _log.warning("%d connections were refused: %s", count, refusal)
+            _log.warning("rejected %d connections: %s", count, refusal)
         return False
 
     def __repr__(self) -> str:
@@ -231,22 +230,22 @@ class Acceptor:
 
 
 def _host(address: Any) -> str | None:
-    """Return the IP address of the other end, None on a Unix socket."""
+    """Return the peer's IP address, or None on a Unix socket."""
     return address[0] if isinstance(address, tuple) else None
 
 
 def _raw(listener: Any) -> socket | None:
-    """Return the listening socket; None where there is none."""
+    """Return the listener's socket, or None if it has none."""
     if not isinstance(listener, TypedAttributeProvider):
         return None
     raw: socket | None = listener.extra(SocketAttribute.raw_socket, None)
     return raw
 
 
-def tell_refusal(peer: Peer | None, reason: str) -> None:
-    """Tell observers that a client was turned away."""
+def emit_rejection(peer: Peer | None, reason: str) -> None:
+    """Emit the event for a rejected connection."""
     audience = observed.connections
     if audience is not None:
-        from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - few observe
+        from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - only needed with observers
 
         audience.tell(ConnectionRefused("server", "", peer, reason))

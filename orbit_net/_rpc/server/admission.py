@@ -1,4 +1,4 @@
-"""How many connections a server takes. Pure; the time is an argument."""
+"""Connection limits of a server. Sans-IO: the time is an argument."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from orbit_net._base.validation import wholes
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """How many connections there may be at a time; more are closed as soon as they are accepted (CVE-2023-4785).
+    """Limits on concurrent connections. Excess ones are closed right after accept (CVE-2023-4785).
 
-    ``total`` of 1,000 stays below the 1,024 file descriptors that a process usually has. ``per_peer`` of 256 counts
-    those from one IP address: one client cannot take all, and a proxy with many users still fits. Connections over Unix
-    sockets have no address, and those of :meth:`Server.serve_stream` no limit.
+    The default ``total`` stays below the usual 1,024 file descriptors of a process. ``per_peer`` counts connections
+    from one IP address, so that one client cannot take them all; it does not apply to Unix sockets. Connections given
+    to :meth:`Server.serve_stream` are not counted.
     """
 
     total: int = 1_000
@@ -35,32 +35,32 @@ class Admission:
         self.refused = 0
         self._limits = limits
         self._of_peer: Counter[str] = Counter()
-        self._gate = LogRateLimiter(OUTAGE)
+        self._log_limiter = LogRateLimiter(OUTAGE)
 
     def enter(self, host: str | None) -> str | None:
-        """Count a connection from ``host``, or return why it is refused."""
+        """Count a connection from ``host``, or return the reason for rejecting it."""
         if self.open >= self._limits.total:
-            return f"there are {self.open} connections already"
+            return f"the limit of {self.open} connections is reached"
         if host is not None:
             if self._of_peer[host] >= self._limits.per_peer:
-                return f"there are {self._of_peer[host]} connections from {host} already"
+                return f"the limit of {self._of_peer[host]} connections from {host} is reached"
             self._of_peer[host] += 1
         self.open += 1
         return None
 
     def leave(self, host: str | None) -> None:
-        """A connection that had entered has ended."""
+        """Stop counting an admitted connection that has closed."""
         self.open -= 1
         if host is not None:
             self._of_peer[host] -= 1
-            # Or every address that ever connected would stay.
+            # Otherwise the counter would keep every address that ever connected.
             if not self._of_peer[host]:
                 del self._of_peer[host]
 
     def to_log(self, now: float) -> int:
-        """Count a refusal; return how many the log has to tell now, or 0."""
+        """Count a rejection. Return the number to log now, or 0 while the log is rate-limited."""
         self.refused += 1
-        return self._gate.count(now)
+        return self._log_limiter.count(now)
 
     def __repr__(self) -> str:
         return f"<Admission {self.open} open from {len(self._of_peer)} addresses, {self.refused} refused>"

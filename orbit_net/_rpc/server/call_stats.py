@@ -1,4 +1,4 @@
-"""What observers are told of one call of a server."""
+"""The record of a server call that metrics, traces and event observers receive."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ if TYPE_CHECKING:
 
 
 Arrival: TypeAlias = "tuple[Sequence[CallAudience], float]"
-"""Who observed when a call has arrived, and the time of that."""
+"""The call observers registered when a call arrived, and its arrival time."""
 
 
 class ServerReport(Meter):
-    """The record of a call that has arrived: begun in the context of its handler, and given to the observers again."""
+    """The record of one server call. Created in the handler's context and passed to observers at start and end."""
 
     __slots__ = ("_arrived", "added", "attempts", "last", "message", "method", "registered", "side", "target")
 
     def __init__(self, arrival: Arrival, head: RequestHead, stream: Stream) -> None:
-        """Ask who wants to know more of the call, which begins now, and count its messages for them."""
+        """Offer the call to each observer, and count its messages if any of them subscribes."""
         handler, block = head.handler, stream.headers
         self.side: Side = "server"
         self.method = head.path
@@ -42,11 +42,11 @@ class ServerReport(Meter):
         self.observers = []
         self.tells = self.ends = False
         last = None
-        # As at the client: a function for both would be one more call for each call that is counted (test_cost.py).
+        # Duplicated in the client: a shared function would add a call to the hot path (test_cost.py).
         for one in arrival[0]:
             try:
                 one.begin(self)
-            except BaseException as error:  # noqa: BLE001 - whatever an observer does, the call goes on
+            except BaseException as error:  # noqa: BLE001 - an observer must not fail the call
                 last = fatal(one, error)
                 if last is not None:
                     break
@@ -58,25 +58,25 @@ class ServerReport(Meter):
             self._arrived = arrival[1]
             stream.meter = self
         if last is not None:
-            self.end(Status.UNAVAILABLE, "the server is shutting down")  # the others know that it has begun
+            self.end(Status.UNAVAILABLE, "the server is shutting down")  # earlier observers have seen the start
             raise last
 
     @classmethod
-    def tell_refusal(
+    def emit_rejected(
         cls, arrival: Arrival, head: RequestHead, stream: Stream, status: Status, message: str | None
     ) -> None:
-        """Tell of a call that reaches no handler: it begins and ends here."""
-        # In a context of its own: what an observer sets there is not for the calls that follow.
+        """Report the start and end of a call that never reached a handler."""
+        # In a copy of the context, so that variables an observer sets do not leak into later calls.
         copy_context().run(lambda: cls(arrival, head, stream).end(status, message))
 
     def end(self, status: Status, message: str | None) -> None:
-        """Tell that the call is over."""
-        # A worker that waits for its next call still has this one, which must not keep the observers.
+        """Report the end of the call."""
+        # An idle handler task still references this call, which must not keep the observers alive.
         observers, self.observers = self.observers, []
         if observers:
             self.status, self.message, self.seconds = status, message, stopwatch.now() - self._arrived
         for observer in observers:
             try:
                 observer.ended(self)
-            except BaseException as error:  # noqa: BLE001 - see above
+            except BaseException as error:  # noqa: BLE001 - an observer must not fail the call
                 failed(observer, error)

@@ -1,8 +1,7 @@
-"""What a server is set to where its settings leave it open: by the services that it has.
+"""Server defaults that depend on which services are registered.
 
-gRPC's own defaults are for servers that strangers call. The nodes of an Orbit cluster keep their connections alive by a
-PING every 30 s, calls or not, and send messages of 16 MiB; so does Orbit's own client. A server with a service of Orbit
-permits that without being told, because neither its clients nor whoever starts it would know why connections end.
+Orbit nodes and clients ping every 30 s, even without calls, and send messages of up to 16 MiB. gRPC's usual defaults
+would reject both, so a server with an Orbit service permits them automatically.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
-    """Bytes of one request, seconds between two pings of a client, and whether it may ping without calls."""
+    """The maximum request size in bytes, and the keepalive enforcement policy."""
 
     max_message: int
     ping_interval: float
@@ -26,32 +25,32 @@ class Defaults:
 
 
 GENERAL: Final = Defaults(4_194_304, LEAST_TIME_OF_PINGS, without_calls=False)
-"""As in all of gRPC."""
+"""gRPC's usual defaults."""
 
 _ORBIT: Final = frozenset({"orbit.shared", "orbit.transactions", "orbit.consensus"})
-"""The packages of the wire contract: whoever serves one of them has nodes for clients, whatever code it is made of."""
+"""The protobuf packages of Orbit. A server of any of them has nodes as clients."""
 _NODES: Final = Defaults(16_777_216, 20.0, without_calls=True)
-"""Two thirds of the seconds between the pings of a node, so that none comes too early because the last was late."""
+"""The ping interval is two thirds of a node's, so that a ping after a delayed one does not count as too early."""
 
 
 class Transport(Protocol):
-    """What a server has to know of its clients' transport; a ``TransportConfig`` says it."""
+    """The client transport settings that a server must match. ``TransportConfig`` implements it."""
 
     @property
     def max_message_size(self) -> int:
-        """Bytes of one message, both ways."""
+        """The maximum message size in bytes, in both directions."""
 
     @property
     def keep_alive_interval(self) -> float | None:
-        """Seconds of silence after which a client pings; None for never."""
+        """Idle seconds after which a client sends a keepalive ping, or None for never."""
 
 
 def defaults_for(paths: Iterable[str]) -> Defaults:
-    """Return those of a server of the methods ``/package.Service/Method``: one of Orbit's among them is enough."""
+    """Return the defaults for a server of these method paths: Orbit's if any method belongs to Orbit."""
     packages = {path.removeprefix("/").partition("/")[0].rpartition(".")[0] for path in paths}
     return _NODES if packages & _ORBIT else GENERAL
 
 
 def permitted_interval(interval: float | None) -> float:
-    """Return the seconds between two pings that a server permits to clients that ping every ``interval`` seconds."""
+    """Return the minimum ping interval to enforce on clients that ping every ``interval`` seconds."""
     return _NODES.ping_interval if interval is None else min(_NODES.ping_interval, max(interval, LEAST_TIME) * 2 / 3)

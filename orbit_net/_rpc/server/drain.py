@@ -1,4 +1,4 @@
-"""How the calls of a server hear that it drains."""
+"""Callbacks that notify long-lived calls of a graceful shutdown."""
 
 from __future__ import annotations
 
@@ -16,44 +16,44 @@ _log: Final = logging.getLogger("orbit_net.server")
 
 
 class DrainNotifier:
-    """The drain of one server: ``begun``, and who wants to know, each for as long as its call lasts."""
+    """The drain callbacks of one server's open calls. ``started`` is true once the server drains."""
 
-    __slots__ = ("_calls", "_fewer", "begun")
+    __slots__ = ("_calls", "_removed", "started")
 
     def __init__(self) -> None:
-        self.begun = False
+        self.started = False
         self._calls: dict[object, Callable[[], None]] = {}
-        self._fewer = Signal()
+        self._removed = Signal()
 
     def add(self, call: object, notify: Callable[[], None]) -> None:
-        """Have ``notify()`` called for a call; at once if the drain has begun."""
+        """Register a call's callback. It runs immediately if the drain has started."""
         self._calls[call] = notify
-        if self.begun:
-            self._tell(notify)
+        if self.started:
+            self._notify(notify)
 
     def remove(self, call: object) -> None:
-        """Forget a call that has ended."""
+        """Unregister a call that has ended."""
         self._calls.pop(call, None)
-        self._fewer.set()
+        self._removed.set()
 
-    def begin(self) -> None:
-        """Tell all of them, once. What one raises is logged and keeps no other from hearing."""
-        if not self.begun:
-            self.begun = True
+    def start(self) -> None:
+        """Run all callbacks, once. Their exceptions are logged."""
+        if not self.started:
+            self.started = True
             for notify in list(self._calls.values()):
-                self._tell(notify)
+                self._notify(notify)
 
-    def _tell(self, notify: Callable[[], None]) -> None:
+    def _notify(self, notify: Callable[[], None]) -> None:
         try:
             notify()
-        except BaseException as error:  # noqa: BLE001 - a handler's may raise anything
+        except BaseException as error:  # noqa: BLE001 - user code
             reraise_fatal(error)
-            _log.error("%r failed on hearing that the server drains", notify, exc_info=True)
+            _log.error("the on_drain callback %r failed", notify, exc_info=True)
 
-    async def wait_left(self) -> None:
-        """Wait until none of those calls is open."""
+    async def wait_empty(self) -> None:
+        """Wait until all registered calls have ended."""
         while self._calls:
-            await self._fewer.wait()
+            await self._removed.wait()
 
     def __repr__(self) -> str:
-        return f"<Departure {'begun' if self.begun else 'to come'}, {len(self._calls)} calls to tell>"
+        return f"<DrainNotifier {'draining' if self.started else 'serving'}, {len(self._calls)} calls>"

@@ -1,4 +1,4 @@
-"""How busy a server is, as it tells its clients (ORCA, gRFC A51)."""
+"""ORCA load reports in response trailers (gRFC A51)."""
 
 from __future__ import annotations
 
@@ -29,26 +29,26 @@ _MAPPINGS: Final = {"costs": "request_cost", "utilization": "utilization", "name
 
 
 class Load(Protocol):
-    """What a server says of itself as a whole: :class:`orbit_net.load.LoadMetrics`."""
+    """A source of server-wide load metrics, such as :class:`orbit_net.load.LoadMetrics`."""
 
     def report(self) -> OrcaLoadReport:
-        """Return a report of this moment, which may be changed."""
+        """Return a current report, which the caller may modify."""
 
     def field(self) -> tuple[bytes, bytes]:
-        """Return the field of trailers with a report that is not much older."""
+        """Return the trailer field with a recent report."""
 
 
 def record(report: OrcaLoadReport, values: Mapping[str, Any]) -> None:
-    """Put ``values`` into a report; those that are None stay as they are, mappings are merged.
+    """Write ``values`` into a report. None leaves a field unchanged, and mappings are merged.
 
-    Raises :class:`LocalProtocolError` for a number that is negative or not finite; the report is unchanged then.
+    Raises :class:`LocalProtocolError` for a negative or non-finite number, and then changes nothing.
     """
-    # All are looked at before one is set: a report is changed by all of them or by none.
+    # Validate everything first, so that the update is atomic.
     for name, value in values.items():
         for number in value.values() if name in _MAPPINGS and value is not None else [value]:
             if number is not None and (isinstance(number, bool) or not isinstance(number, (int, float))):
                 raise LocalProtocolError(f"the load {name} is {number!r}; it must be a number")
-            # What a named metric means is the application's affair: it may be below 0.
+            # Named metrics are defined by the application and may be negative.
             if number is not None and (not math.isfinite(number) or (number < 0 and name != "named_metrics")):
                 raise LocalProtocolError(f"the load {name} is {number!r}; it must be a number of at least 0")
     for name, value in values.items():
@@ -60,25 +60,25 @@ def record(report: OrcaLoadReport, values: Mapping[str, Any]) -> None:
             setattr(report, _NUMBERS[name], float(value))
 
 
-def _merged(whole: OrcaLoadReport, call: OrcaLoadReport) -> OrcaLoadReport:
-    """Return the report of the server with what a call has recorded instead, where it has."""
+def _merged(server: OrcaLoadReport, call: OrcaLoadReport) -> OrcaLoadReport:
+    """Return the server-wide report, overridden by the values that a call has recorded."""
     for name in _NUMBERS.values():
         value = getattr(call, name)
-        # In proto3 a 0 is a field that was not set: what this call has not recorded is the server's to say.
+        # In proto3, 0 means unset: keep the server-wide value.
         if value:
-            setattr(whole, name, value)
+            setattr(server, name, value)
     for name in _MAPPINGS.values():
-        getattr(whole, name).update(getattr(call, name))
-    return whole
+        getattr(server, name).update(getattr(call, name))
+    return server
 
 
 def load_field(report: OrcaLoadReport) -> tuple[bytes, bytes]:
-    """Return the field of trailers that holds a report."""
+    """Return a report as a trailer field."""
     return _HEADER, encode_binary(_codec.encode(report, OrcaLoadReport))
 
 
-def field_of_call(call: OrcaLoadReport | None, whole: Load | None) -> tuple[bytes, bytes] | None:
-    """Return the field of what a call has recorded, completed by the ``whole`` server; None where neither says any."""
+def field_of_call(call: OrcaLoadReport | None, server: Load | None) -> tuple[bytes, bytes] | None:
+    """Return the trailer field for a call's report merged with the server-wide one, or None if there is neither."""
     if call is None:
-        return None if whole is None else whole.field()
-    return load_field(call if whole is None else _merged(whole.report(), call))
+        return None if server is None else server.field()
+    return load_field(call if server is None else _merged(server.report(), call))

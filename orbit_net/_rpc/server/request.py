@@ -1,6 +1,6 @@
-"""What the headers of a request say: its method, its timeout, or why it cannot be served. Pure, remembered per block.
+"""Parsing and validation of request headers. Sans-IO; the result is cached per header block.
 
-Source: PROTOCOL-HTTP2 "Requests"; errors as grpc-go answers them.
+Source: PROTOCOL-HTTP2, "Requests". The error responses follow grpc-go.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Rejection:
-    """The answer to a request that reaches no handler."""
+    """The response to a request that reaches no handler."""
 
     status: Status
     message: str
@@ -36,11 +36,11 @@ class Rejection:
 
 @dataclass(slots=True)
 class RequestHead:
-    """A request that can be served, or the ``rejection`` that it gets.
+    """The parsed headers of a request, or its ``rejection``.
 
-    ``encoding`` is that of its compressed messages, ``accepts`` are those that the client can read, and ``compression``
-    is the server's own, if it is among them. Neither timeout nor metadata are here: requests that differ in the former,
-    or in their trace, share the rest.
+    ``encoding`` is the request's compression, ``accepts`` are the encodings that the client can read, and
+    ``compression`` is the server's default if the client accepts it. Timeout and metadata are kept elsewhere, so that
+    requests which differ only in their timeout or trace context share one instance.
     """
 
     path: str
@@ -55,7 +55,7 @@ class RequestHead:
 
 
 def metadata_of(block: HeaderBlock) -> Metadata:
-    """Return the metadata of a request, not to be changed: equal requests share it. Few handlers ask for it."""
+    """Return a request's metadata, decoded on first use. Do not modify it: equal requests share it."""
     if block.metadata is None:
         block.metadata = decode_metadata(block.fields)
     metadata: Metadata = block.metadata
@@ -65,7 +65,7 @@ def metadata_of(block: HeaderBlock) -> Metadata:
 def read_request(
     block: HeaderBlock, handlers: Mapping[str, Handler], settings: ServerSettings, *, custom_codec: bool = False
 ) -> RequestHead:
-    """Return what ``block`` asks for. Only a ``custom_codec`` is given content subtypes other than protobuf."""
+    """Parse request headers. Content subtypes other than protobuf are accepted only with a ``custom_codec``."""
     path = block.pseudo[b":path"].decode("latin-1")
     content_type = block.get(b"content-type") or b""
     handler = handlers.get(path, NO_HANDLER if settings.hide_methods else None)
@@ -77,7 +77,7 @@ def read_request(
     user_agent = block.get(b"user-agent")
     accepts = accepted_by(block.get(b"grpc-accept-encoding"))
     try:
-        # A malformed one must not be served without a timeout: the client counts on a limit that nobody would keep.
+        # Reject a malformed timeout instead of ignoring it: the client relies on it.
         if block.timeout is None and (timeout := block.get(b"grpc-timeout")) is not None:
             decode_timeout(timeout)
         if block.may_be_binary:
@@ -97,20 +97,19 @@ def read_request(
 
 
 def _count(value: bytes | None) -> int:
-    """Return a small number, 0 where there is none: what a client says of its retries must not fail the call."""
+    """Parse a small integer. Return 0 if it is missing or malformed, which must not fail the call."""
     return int(value) if value is not None and value.isdigit() and len(value) <= 9 else 0
 
 
 def _reject(
     block: HeaderBlock, content_type: bytes, path: str, handler: Handler | None, settings: ServerSettings
 ) -> Rejection | None:
-    # The order is the protocol's: what is not for a gRPC server at all is told so in HTTP's terms (405,
-    # 415; gRPC over HTTP/2, "Requests"), the rest in gRPC's, and a method that is not there comes
-    # before how its messages would be encoded.
+    # Non-gRPC requests get an HTTP error (405, 415; gRPC over HTTP/2, "Requests") and the rest a gRPC status. An
+    # unknown method takes precedence over an unknown encoding.
     if block.size > settings.max_header_list:
         text = f"{block.size} bytes of headers are more than the limit of {settings.max_header_list} (max_header_list)"
         return Rejection(Status.RESOURCE_EXHAUSTED, text)
-    # A browser or a probe: it reads the number of an HTTP status, and knows no gRPC.
+    # A browser or a probe, which understands only the HTTP status.
     if block.pseudo[b":method"] != b"POST":
         return Rejection(Status.INTERNAL, "gRPC requests are POST requests", http_status=405)
     if not is_grpc(content_type):
@@ -134,9 +133,9 @@ def _not_found(path: str) -> str:
     return f"Method not found: {path[:256]}"
 
 
-async def _refuse(call: Any) -> NoReturn:
+async def _unimplemented(call: Any) -> NoReturn:
     raise GRPCError(Status.UNIMPLEMENTED, _not_found(call.method))
 
 
-NO_HANDLER: Final = Handler(_refuse, Cardinality.UNARY_UNARY, bytes, bytes)
-"""What a hidden method that is not there ends in, behind the interceptors."""
+NO_HANDLER: Final = Handler(_unimplemented, Cardinality.UNARY_UNARY, bytes, bytes)
+"""The handler for unknown methods with ``hide_methods``. It runs after the interceptors."""

@@ -1,4 +1,4 @@
-"""The header lists that a server sends, constant ones kept as templates, and the last of them: the status."""
+"""Response headers and trailers, and truncation of trailers that exceed the client's limit."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ if TYPE_CHECKING:
 
 OK_TRAILERS: Final = HeaderTemplate([(b"grpc-status", b"0")])
 NO_FIELDS: Final = HeaderTemplate([])
-"""For trailers that carry nothing constant."""
+"""The template for trailers without constant fields."""
 
 _MESSAGE: Final = b"grpc-message"
-_SHORT: Final = 1_024
-"""Bytes of a message that is cut which it has at any rate, if they fit."""
-_CONTINUES: Final = (b"8", b"9", b"A", b"B")
-"""First digits of the bytes within a character of UTF-8."""
+_MIN_MESSAGE: Final = 1_024
+"""Bytes of a truncated status message that are kept whenever they fit."""
+_CONTINUATION: Final = (b"8", b"9", b"A", b"B")
+"""First hex digits of UTF-8 continuation bytes."""
 
 _HTTP_TEMPLATES: Final[dict[int, HeaderTemplate]] = {}
 
 
 def headers_template(content_type: bytes, accepted: Collection[str], encoding: str | None = None) -> HeaderTemplate:
-    """Return response headers, which without ``encoding`` are also the beginning of a trailers-only response.
+    """Return the response headers. Without ``encoding`` they also start a trailers-only response.
 
-    ``accepted`` are the encodings that requests may have, ``encoding`` is that of the replies.
+    ``accepted`` are the supported request encodings, and ``encoding`` is that of the responses.
     """
     fields = [(b":status", b"200"), (b"content-type", content_type)]
     if encoding is not None:
@@ -46,7 +46,7 @@ def headers_template(content_type: bytes, accepted: Collection[str], encoding: s
 
 
 def http_template(http_status: int) -> HeaderTemplate:
-    """Return the beginning of an answer to what is no gRPC request."""
+    """Return the response headers for a request that is not gRPC."""
     template = _HTTP_TEMPLATES.get(http_status)
     if template is None:
         template = HeaderTemplate([(b":status", b"%d" % http_status), (b"content-type", b"application/grpc")])
@@ -62,18 +62,15 @@ def conclude(
     details: bytes | None = None,
     extra: Sequence[Field] = (),
 ) -> tuple[str, str] | None:
-    """End a response with ``status``, which always goes out, and with as much else as the client takes.
+    """Send trailers with ``status``, truncated to the client's header list limit. Never raises.
 
-    What gives way to the client's limit of header lists: first the details, then the end of the message, then
-    ``extra``. Returns what did and why, in words for the log, or None. Nothing is said on a stream that is closed, and
-    that is no error: a client may reset its call at any moment, even in the read that brought it. Never raises.
+    The details are dropped first, then the end of the message, and ``extra`` if it does not fit by itself. Returns what
+    was dropped and why, for the log, or None. No effect on a closed stream: a client may reset a call at any time.
     """
     if not stream.writable:
         return None
     fields = [*_status_fields(status, message, details), *extra]
-    # A client accepts 8 KiB of headers, and a handler aborts with 1 MiB of details. Sent as they are, the client
-    # resets the stream, and what it reports is a broken response: the status that says what was wrong is lost.
-    # So the status always fits, and what is dropped is in the log with the reason.
+    # A client resets a stream with oversized trailers and reports a protocol error, which would lose the status.
     limit = stream.max_header_list
     lost: tuple[str, str] | None = None
     if limit is not None and (size := template.size + list_size(fields)) > limit:
@@ -88,9 +85,8 @@ def conclude(
 def _fitted(
     status: Status, message: str | None, detailed: bool, extra: Sequence[Field], room: int
 ) -> tuple[list[Field], list[str]]:
-    """Return the fields of at most ``room`` bytes, and what was left out; no fields when not even the status fits."""
+    """Return fields of at most ``room`` bytes, and what was dropped. No fields if not even the status fits."""
     lost = ["the status details"] if detailed else []
-    # First the details go, then the metadata, and last the end of the text: what says why is worth most.
     for kept in (extra, ()) if extra else ((),):
         if extra and not kept:
             lost.append("the trailing metadata")
@@ -102,7 +98,7 @@ def _fitted(
             name, value = _MESSAGE, encode_message(message)
             free = left - list_size([(name, b"")])
             if free < len(value):
-                value = _cut(value, max(min(free, _SHORT), free - 3 * room // 4))
+                value = _cut(value, max(min(free, _MIN_MESSAGE), free - 3 * room // 4))
                 lost.append("the end of the status message")
             if value:
                 fields.insert(1, (name, value))
@@ -117,10 +113,10 @@ def _cut(value: bytes, size: int) -> bytes:
     escape = value.find(b"%", max(0, size - 2), size)
     if escape >= 0:
         size = escape
-    # Not between the bytes of one character either: percent-encoding is of UTF-8 (gRPC over HTTP/2, "Status-Message").
-    while value[size : size + 1] == b"%" and value[size + 1 : size + 2] in _CONTINUES:
+    # Do not split a UTF-8 character either (gRPC over HTTP/2, "Status-Message").
+    while value[size : size + 1] == b"%" and value[size + 1 : size + 2] in _CONTINUATION:
         size -= 3
-    return value[:size].rstrip(b" ")  # as :func:`encode_message` leaves none at the end
+    return value[:size].rstrip(b" ")  # like encode_message(), leave no trailing space
 
 
 def _status_fields(status: Status, message: str | None = None, details: bytes | None = None) -> list[Field]:
@@ -134,17 +130,17 @@ def _status_fields(status: Status, message: str | None = None, details: bytes | 
 
 
 def checked_status(status: Any, message: Any) -> Status:
-    """Return the status that ``status`` names; raises :class:`LocalProtocolError` for it, or for the message."""
+    """Return ``status`` as a Status. Raises :class:`LocalProtocolError` if it or the message is invalid."""
     found = status_of(status)
     if found is None:
-        raise LocalProtocolError(f"a status is a Status or its number, not {shown(status, 40)}")
+        raise LocalProtocolError(f"a status must be a Status or its number, not {shown(status, 40)}")
     if message is not None and not isinstance(message, str):
-        raise LocalProtocolError(f"the message of a status is a str, not {type(message).__name__}")
+        raise LocalProtocolError(f"a status message must be a str, not {type(message).__name__}")
     return found
 
 
 def only_grpc_error(error: BaseException) -> GRPCError | None:
-    """Return the GRPCError that a handler's own task group wrapped, if it is the group's only reason."""
+    """Return the GRPCError that a handler raised, unwrapping single-exception groups. None for an RpcError."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error if isinstance(error, GRPCError) and not isinstance(error, RpcError) else None

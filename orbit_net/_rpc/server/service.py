@@ -1,4 +1,4 @@
-"""The base of generated service bases: handlers of the four kinds out of plain methods."""
+"""The base class of generated services, which adapts plain methods to handlers of the four call types."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.server")
 class Service(ABC):
-    """One service. A generated base says in ``__mapping__`` which of its methods answers which path."""
+    """The base class of services. A generated subclass maps method paths to its methods in ``__mapping__``."""
 
     @abstractmethod
     def __mapping__(self) -> dict[str, Handler]:
-        """Return a handler for each path, in the shape of grpclib's."""
+        """Return a ``grpclib.const.Handler`` for each method path."""
 
     def __descriptors__(self) -> tuple[bytes, ...]:
         """Return the serialized ``FileDescriptorProto`` of each file that defines the service, and of its imports.
 
-        Generated bases know them; without them, server reflection can only tell the name of the service.
+        Generated bases override this. Without descriptors, server reflection can only list the service's name.
         """
         return ()
 
@@ -64,8 +64,7 @@ class Service(ABC):
     ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         async def handle(stream: ServerStream[Any, Any]) -> None:
             answer: Any = method(stream)
-            # Both are in use: a generator that yields its replies, and a method that
-            # is given the stream and sends by itself.
+            # Either an async generator that yields responses, or a coroutine that sends them on the stream.
             if hasattr(answer, "__aiter__"):
                 await _send_all(stream, answer)
             else:
@@ -76,8 +75,8 @@ class Service(ABC):
 
 def _no_replies(stream: ServerStream[Any, Any], returned: object) -> TypeError:
     if isinstance(returned, Coroutine):
-        returned.close()  # or Python warns that nobody has awaited it
-    return TypeError(f"{stream.method} answers with a stream: its method has to 'yield' each reply, in an 'async def'")
+        returned.close()  # avoids the "never awaited" warning
+    return TypeError(f"{stream.method} has a streaming response: its method must be an 'async def' that uses 'yield'")
 
 
 async def _send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any]) -> None:
@@ -85,7 +84,7 @@ async def _send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any])
     try:
         async for reply in replies:
             sending = stream.send_message(reply)
-            del reply  # it is held by what sends it, as long as that needs it
+            del reply  # do not keep the message alive during backpressure
             await sending
     finally:
         await close_iterator(replies, f"the generator of {stream.method}")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 ResponseHeaders = Literal["at-once", "first-request", "first-reply"]
-"""When the headers of a response leave that its handler does not send itself."""
+"""When the server sends the response headers if the handler does not."""
 
 _GROUPS: Final[Mapping[str, type]] = {
     "flood": FloodLimits,
@@ -54,33 +54,33 @@ def _accept_old_order(cls: type[ServerSettings]) -> type[ServerSettings]:
 @_accept_old_order
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
-    """Sizes in bytes, times in seconds.
+    """Limits and timeouts of a server. Sizes are in bytes, times in seconds.
 
-    ``max_receive_message`` None leaves it to the services of the server: gRPC's usual 4 MiB, or 16 MiB where they are
-    Orbit's, whose clients send as much. A server's own ``settings`` say what it came to. ``max_concurrent_streams`` of
-    100 a connection is what clients assume before they know; handlers that are still running count, whether or not the
-    client still waits. ``flood`` says how much abuse is borne; the windows are explained in
-    :class:`orbit_net._rpc.http2.WireSettings`. ``compression`` ("gzip" or "deflate") is for the replies of calls
-    that do not
-    choose themselves and whose client accepts it; there is none by default, because CPU is scarcer than bandwidth
-    inside a cluster.
-    ``accept_compression`` are the encodings that requests may have, others are UNIMPLEMENTED; the limit for received
-    messages also holds while they are inflated.
-
-    ``response_headers`` says when the headers of a response leave, unless its handler sends them before:
-    "first-request" when the handler first asks for a message of a request that is a stream, and with the first reply
-    where the request is one message. So a client that waits for the headers before it sends, as tonic's does, gets
-    them, and a handler that refuses the call before it reads answers in trailers alone. "at-once": when the handler of
-    any method that streams is called. "first-reply": with the first message always, as grpclib does, which lets a
-    handler choose its initial metadata by the request.
-
-    ``hide_methods`` has a call of a method that is not there pass the interceptors as any other, and end with
-    UNIMPLEMENTED behind them. So whoever is refused by one, for having no token say, does not learn which methods
-    there are. Without it, such a call is answered at once, which costs less.
-
-    ``connections`` says how many there may be, ``backlog`` how many the system may hold before they are accepted.
-    ``keepalive``, ``life`` and ``patience`` say when a connection is asked whether it is there, when it has lived long
-    enough and when its peer is too slow; ``adaptive_window`` as in :class:`orbit_net.client.ChannelSettings`.
+    Args:
+        max_receive_message: The largest request, also after decompression. None means 4 MiB, or 16 MiB if the server
+            has an Orbit service; ``Server.settings`` has the effective value.
+        max_send_message: The largest response before compression, or None for no limit.
+        max_concurrent_streams: Calls per connection. A handler counts until it ends, even if its client has gone.
+        max_header_list: The largest request header list.
+        stream_window: The flow-control window of each stream.
+        connection_window: The flow-control window of each connection.
+        compression: "gzip" or "deflate" for responses, if the client accepts it and the call sets none. Off by default,
+            because CPU is scarcer than bandwidth inside a cluster.
+        accept_compression: The encodings allowed for requests. Others fail with UNIMPLEMENTED.
+        flood: Limits against HTTP/2 flood attacks.
+        connections: Limits on concurrent connections.
+        backlog: The length of the accept queue.
+        response_headers: When the response headers are sent, unless the handler sends them earlier. "first-request":
+            when the handler first reads a streaming request, else with the first response. A client that waits for
+            headers before it sends, as tonic does, then gets them, and a call rejected before reading gets a
+            trailers-only response. "at-once": when the handler of any streaming method starts. "first-reply": always
+            with the first response, as in grpclib, so that initial metadata can depend on the request.
+        keepalive: Keepalive pings, and the enforcement policy for clients' pings.
+        life: Maximum connection age and idle time.
+        patience: Timeouts for slow peers.
+        adaptive_window: Size the windows by the estimated bandwidth-delay product.
+        hide_methods: Pass calls of unknown methods through the interceptors before they fail with UNIMPLEMENTED, so
+            that an unauthenticated client cannot probe which methods exist.
     """
 
     max_receive_message: int | None = None
@@ -116,9 +116,8 @@ class ServerSettings:
 
     @classmethod
     def matching(cls, transport: Transport) -> ServerSettings:
-        """Return settings that agree with ``transport``, the ``TransportConfig`` of the clients.
-
-        Messages have the same limit at both ends, both ways, and the pings of such clients are permitted.
+        """Return settings that match the clients' ``TransportConfig``: the same message limit, and their pings
+        allowed.
         """
         interval = permitted_interval(transport.keep_alive_interval)
         size = transport.max_message_size
@@ -129,7 +128,7 @@ class ServerSettings:
         )
 
     def completed(self, paths: Iterable[str]) -> ServerSettings:
-        """Return the settings of a server of the methods ``paths``, which decide what is None here."""
+        """Return these settings with each None replaced by the default for a server of the methods ``paths``."""
         defaults, keepalive, size = defaults_for(paths), self.keepalive, self.max_receive_message
         interval, without_calls = keepalive.min_ping_interval, keepalive.permit_without_calls
         return replace(
@@ -144,12 +143,12 @@ class ServerSettings:
 
     @property
     def receive_limit(self) -> int:
-        """Bytes of one request at most; gRPC's usual limit where neither the settings nor a server have said it."""
+        """The largest request in bytes: ``max_receive_message``, or 4 MiB if that is None."""
         size = self.max_receive_message
         return GENERAL.max_message if size is None else size
 
     def wire(self) -> WireSettings:
-        """Return what each connection announces to its client; checks the sizes."""
+        """Return the HTTP/2 settings of each connection. Validates the sizes."""
         return WireSettings(
             stream_window=self.stream_window,
             connection_window=self.connection_window,
@@ -159,7 +158,7 @@ class ServerSettings:
         )
 
     def upkeep(self) -> UpkeepSettings:
-        """Return the policies of each connection."""
+        """Return the keepalive, age and timeout settings of each connection."""
         return UpkeepSettings(
             keepalive=self.keepalive,
             life=self.life,

@@ -1,4 +1,4 @@
-"""Ends a server gracefully when the process is told to stop."""
+"""Graceful shutdown of a server on SIGTERM and SIGINT."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ _log: Final = logging.getLogger("orbit_net.server")
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _STARTED_IGNORING_SIGINT: Final = signal.getsignal(signal.SIGINT) == signal.SIG_IGN
-"""A shell script starts its background jobs that way. It is then not the program's choice."""
+"""Shell scripts start background jobs with SIGINT ignored. That is not the program's own choice."""
 
 
 class StoppableServer(Protocol):
-    """What a signal ends: an :class:`orbit_net.server.Server`."""
+    """The part of :class:`orbit_net.server.Server` that signal handling needs. Nodes implement it too."""
 
     async def drain(self, grace: float | timedelta = ...) -> None:
-        """Accept nothing new and let open calls end, for at most ``grace`` seconds."""
+        """Stop accepting, and let open calls finish for up to ``grace`` seconds."""
 
     def close(self) -> None:
-        """End at once."""
+        """Close immediately."""
 
     async def wait_closed(self) -> None:
         """Wait until it was closed or drained and every connection has ended."""
@@ -44,10 +44,10 @@ class StoppableServer(Protocol):
 async def stop_on_signals(
     server: StoppableServer, *, grace: float | timedelta = 30.0, signals: Collection[signal.Signals] = _SIGNALS
 ) -> None:
-    """Wait for one of ``signals``, then drain ``server`` for at most ``grace`` seconds.
+    """Wait for one of ``signals``, then drain ``server`` for up to ``grace`` seconds.
 
-    Python gives signals to the main thread only: anywhere else this raises :class:`ConfigurationError`. A program
-    whose main task awaits :meth:`Server.serve` does not need it.
+    Raises :class:`ConfigurationError` outside the main thread, the only one that receives signals. Not needed if the
+    program's main task awaits :meth:`Server.serve`.
 
     Example::
 
@@ -70,9 +70,9 @@ async def serve_until_stopped(
     grace: float | timedelta,
     started: Callable[[], object],
 ) -> None:
-    """Wait until the server is closed; drain it when the process is told to stop. See :meth:`Server.serve`.
+    """Wait until the server is closed, and drain it on a signal. See :meth:`Server.serve`.
 
-    ``started()`` is called when signals are heard: whoever is told by it may send one at once.
+    ``started()`` is called after the signal handlers are installed, so a signal may follow it immediately.
     """
     seconds = duration("grace", grace, zero=True, endless=True)
     if signals is None:
@@ -91,23 +91,24 @@ async def serve_until_stopped(
 
 
 async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: float) -> None:
-    """Drain at the first signal, and close at the second; the third is the program's own again."""
+    """Drain on the first signal and close on the second. A third goes to the program's previous handler."""
     number = await watch.wait()
-    _log.info("%s: draining for at most %g s; once more ends at once", number.name, grace)
+    _log.info("received %s: draining for up to %g s; a second signal stops the server immediately", number.name, grace)
     async with anyio.create_task_group() as tasks:
-        # Whoever presses Ctrl-C twice does not want to wait for the calls.
         tasks.start_soon(server.drain, grace)
         number = await watch.wait()
-        _log.info("%s: ending at once", number.name)
+        _log.info("received %s: stopping immediately", number.name)
         watch.leave()
         server.close()
 
 
 def check_thread(what: str) -> None:
-    """Raise :class:`ConfigurationError` outside the main thread, which alone gets signals."""
+    """Raise :class:`ConfigurationError` outside the main thread, the only one that receives signals."""
     thread = threading.current_thread()
     if thread is not threading.main_thread():
-        raise ConfigurationError(f"{what} is in the thread {thread.name!r}; signals reach the main thread only")
+        raise ConfigurationError(
+            f"{what} was called in the thread {thread.name!r}, but only the main thread receives signals"
+        )
 
 
 def _default_signals() -> tuple[signal.Signals, ...]:
@@ -126,13 +127,11 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     return _SIGNALS if inherited or is_default_interrupt_handler(handler) else (signal.SIGTERM,)
 
 
-_wait_readable: Final[Any] = getattr(anyio, "wait_readable", None) or anyio.wait_socket_readable
-"""Older versions of anyio have only the second, newer ones warn of it."""
 _watches: Final[list[SignalWatch]] = []
 _before: Final[dict[signal.Signals, Any]] = {}
-"""The handlers that the watches have taken the place of."""
-_HEARD: Final = 0x80
-"""Added to a signal's number where a handler has said it; without, it is the system's."""
+"""The handlers that were installed before the watches."""
+_FROM_HANDLER: Final = 0x80
+"""Marks a byte written by our Python handler, as opposed to one that the interpreter writes to the wakeup fd."""
 
 call_in_child(_watches.clear)
 call_in_child(_before.clear)
@@ -143,26 +142,26 @@ def _on_signal(number: int, frame: object) -> None:
         watch.on_signal(signal.Signals(number))
 
 
-def _set_alarm(leaving: SignalWatch | None = None) -> None:
-    """Have the system wake the event loop at a signal, unless somebody has seen to that.
+def _set_wakeup_fd(leaving: SignalWatch | None = None) -> None:
+    """Install a signal wakeup fd, unless the event loop already has one.
 
-    A signal that comes just before the loop waits does not interrupt the waiting: its handler would run when something
-    else has ended that. Trio sees to it always, asyncio only where it has handlers of its own.
+    Without it, a signal that arrives just before the loop blocks is handled only after the next wake-up. Trio always
+    installs one, asyncio only if it has signal handlers of its own.
     """
-    ours = {watch.alarm for watch in (*_watches, leaving) if watch is not None}
-    found = signal.set_wakeup_fd(_watches[0].alarm if _watches else -1, warn_on_full_buffer=False)
+    ours = {watch.wakeup_fd for watch in (*_watches, leaving) if watch is not None}
+    found = signal.set_wakeup_fd(_watches[0].wakeup_fd if _watches else -1, warn_on_full_buffer=False)
     if found != -1 and found not in ours:
         signal.set_wakeup_fd(found, warn_on_full_buffer=False)
 
 
 def _handler_of(number: signal.Signals) -> Any:
-    """Return the program's own handler: another server of it that watches already says nothing about the program."""
+    """Return the program's own handler of a signal, looking past the one that another server has installed."""
     handler = signal.getsignal(number)
     return _before.get(number) if handler is _on_signal else handler
 
 
 class SignalWatch:
-    """Signals for one task. Several may watch one signal, which anyio's receiver does not allow on asyncio."""
+    """Receives signals in a task. Unlike with anyio's receiver on asyncio, several may watch the same signal."""
 
     def __init__(self, signals: Collection[signal.Signals]) -> None:
         try:
@@ -177,10 +176,9 @@ class SignalWatch:
 
     def __enter__(self) -> Self:
         _watches.append(self)
-        _set_alarm()
+        _set_wakeup_fd()
         for number in self._signals:
-            # The first watch takes the place of the handler that was there; a second one would take ours for the
-            # program's own.
+            # Only the first watch saves the previous handler: a second one would save ours.
             if number not in _before:
                 before = _before[number] = signal.signal(number, _on_signal)
                 # The SIGINT handler of asyncio or trio would act on the parent's event loop.
@@ -193,32 +191,32 @@ class SignalWatch:
         self._writer.close()
 
     @property
-    def alarm(self) -> int:
-        """The descriptor that wakes who waits here."""
+    def wakeup_fd(self) -> int:
+        """The file descriptor that wakes :meth:`wait`."""
         return self._writer.fileno()
 
     def leave(self) -> None:
-        """Watch no more; the last one puts back what was there, unless somebody else has put another there."""
+        """Stop watching. The last watch restores the previous handler, unless the program has installed another."""
         if self not in _watches:
             return
         _watches.remove(self)
-        _set_alarm(self)
+        _set_wakeup_fd(self)
         for number in self._signals:
-            if not any(number in watch._signals for watch in _watches):  # noqa: SLF001 - of the same class
+            if not any(number in watch._signals for watch in _watches):  # noqa: SLF001 - same class
                 before = _before.pop(number)
                 if signal.getsignal(number) is _on_signal:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
 
     def on_signal(self, number: signal.Signals) -> None:
-        """Called between two steps of the interpreter: only a socket wakes a loop that waits for sockets."""
+        """Wake :meth:`wait`. Runs in a signal handler, where only a socket write can wake the event loop."""
         if number in self._signals:
             with suppress(OSError):
-                self._writer.send(bytes([number | _HEARD]))
+                self._writer.send(bytes([number | _FROM_HANDLER]))
 
     async def wait(self) -> signal.Signals:
         """Wait for the next signal."""
-        said = 0
-        while not said & _HEARD:  # awake, and the handler has its turn
-            await _wait_readable(self._reader)
-            said = self._reader.recv(1)[0]
-        return signal.Signals(said - _HEARD)
+        byte = 0
+        while not byte & _FROM_HANDLER:  # skip wakeup-fd bytes: the Python handler runs next
+            await anyio.wait_readable(self._reader)
+            byte = self._reader.recv(1)[0]
+        return signal.Signals(byte - _FROM_HANDLER)

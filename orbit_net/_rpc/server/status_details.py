@@ -1,4 +1,4 @@
-"""The details of a status, from what a handler gives to the bytes of ``grpc-status-details-bin``."""
+"""Encoding of a handler's error details for the ``grpc-status-details-bin`` trailer."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class StatusDetailsEncoder:
-    """Encodes with ``codec`` (grpclib's shape); without one, bytes or the messages of :mod:`orbit_net.details`."""
+    """Encodes details with a grpclib-style ``codec``. Without one, takes bytes or :mod:`orbit_net.details` messages."""
 
     __slots__ = ("_codec",)
 
@@ -22,14 +22,14 @@ class StatusDetailsEncoder:
 
     def encode(self, status: Status, message: str | None, details: Any) -> bytes | None:
         """Return status details as bytes; raises :class:`EncodeError` for what is neither bytes nor messages."""
-        # Whoever passes on the details of another service has them as bytes: no codec is needed for those.
+        # Details forwarded from another service are already bytes.
         if details is None or (self._codec is None and isinstance(details, bytes)):
             return details
         if self._codec is None:
-            from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - few servers need its messages
+            from orbit_net._rpc.details import StatusDetailsCodec  # noqa: PLC0415 - loads the google.rpc messages
 
             self._codec = StatusDetailsCodec()
         encoded = self._codec.encode(status, message, details)
         if not isinstance(encoded, bytes):
-            raise EncodeError(f"the codec made {type(encoded).__name__} of status details, not bytes")
+            raise EncodeError(f"the codec encoded status details as {type(encoded).__name__}, not bytes")
         return encoded

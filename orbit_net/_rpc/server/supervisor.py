@@ -1,4 +1,4 @@
-"""Several processes that serve at one address: started, replaced when they die, renewed, and ended in good order."""
+"""The supervisor of worker processes that share one address: start, restart, rolling restart and shutdown."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.validation import duration, whole
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
-from orbit_net._rpc.server.worker_program import CLOSE, DRAIN, FAILED, HELD, SERVING, WorkerPlan, run_worker
+from orbit_net._rpc.server.worker_program import BLOCKED_SIGNALS, CLOSE, DRAIN, FAILED, SERVING, WorkerPlan, run_worker
 from orbit_net._rpc.transport.address import parse_address
 from orbit_net._rpc.transport.shared_address import ProcessSockets, SharedAddress
 from orbit_net.errors import ConfigurationError
@@ -35,138 +35,135 @@ _log: Final = logging.getLogger("orbit_net.server")
 
 
 _WORKER_POLL: Final = 1.0
-"""Seconds between two looks at whether a process is there: one that has children of its own may end without a sign."""
-_PAUSE: Final = 0.01
-"""Seconds between the sign that a process ends and its end, about."""
+"""Seconds between liveness checks. A worker's sentinel does not fire if its own children have inherited it."""
+_EXIT_DELAY: Final = 0.01
+"""The approximate delay in seconds between the sentinel firing and the exit code being available."""
 
 
 class WorkerProcess:
-    """One process, from its start to its end; ``begun`` tells whether it has come to serve.
+    """One worker process. ``serving`` is true once it accepts connections, which also sets ``changed``.
 
-    ``news`` is set when it has, and when it has ended. It is a new interpreter (``spawn``): to fork one that runs an
-    event loop would leave half of that in the child.
+    Workers are spawned: forking a process with a running event loop would copy half of that loop.
     """
 
-    def __init__(self, number: int, plan: WorkerPlan, sockets: ProcessSockets, news: Signal) -> None:
+    def __init__(self, number: int, plan: WorkerPlan, sockets: ProcessSockets, changed: Signal) -> None:
         self.number = number
-        self.begun = False
+        self.serving = False
         self.reason = ""
-        """What it has said of its failure."""
-        self._news = news
-        self._line, self._theirs = socket.socketpair()
-        self._line.setblocking(False)
-        close_in_child(self._line)  # or the worker would not notice that the supervisor has ended
-        from multiprocessing import get_context  # noqa: PLC0415 - few programs have workers
+        """The error that the worker has reported, if any."""
+        self._changed = changed
+        self._control, self._child_control = socket.socketpair()
+        self._control.setblocking(False)
+        close_in_child(self._control)  # or the worker would not notice that the supervisor has ended
+        from multiprocessing import get_context  # noqa: PLC0415 - only needed with workers
 
-        arguments = (plan, sockets, self._theirs)
+        arguments = (plan, sockets, self._child_control)
         self._process = get_context("spawn").Process(target=run_worker, args=arguments, name=f"worker-{number}")
 
     async def run(self) -> None:
-        """Start the process, and return when it has ended. Cancellation leaves it running."""
+        """Start the process and wait until it exits. Cancellation leaves it running."""
         try:
             self._start()
-        except OSError as error:  # the system has no room for it
+        except OSError as error:  # out of processes or memory
             self.reason = str(error)
             return
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._hear)
+            tasks.start_soon(self._receive)
             await self._wait()
             tasks.cancel_scope.cancel()
-        self._read()  # its last words came before its end
+        self._read()  # it may have reported an error just before it exited
 
     def _start(self) -> None:
-        # A signal that comes before the child can do something about it waits until then. The mask is inherited.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, HELD)
+        # The child inherits this mask, so signals stay pending until it has installed its handlers.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED_SIGNALS)
         try:
             self._process.start()
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
-            self._theirs.close()
+            self._child_control.close()
 
     @property
-    def is_there(self) -> bool:
-        """Whether the process was started, and has not ended."""
+    def is_alive(self) -> bool:
+        """Whether the process has started and not exited."""
         return self._process.pid is not None and self._process.exitcode is None
 
     async def _wait(self) -> None:
-        while self.is_there:
+        while self.is_alive:
             with anyio.move_on_after(_WORKER_POLL):
                 await anyio.wait_readable(self._process.sentinel)
-                await anyio.sleep(_PAUSE)
+                await anyio.sleep(_EXIT_DELAY)
 
-    async def _hear(self) -> None:
+    async def _receive(self) -> None:
         with suppress(anyio.ClosedResourceError):
             while self._read():
-                await anyio.wait_readable(self._line)
+                await anyio.wait_readable(self._control)
 
     def _read(self) -> bool:
-        """Take what the process has said; whether it may say more."""
+        """Read the worker's status messages. Return whether its control socket is still open."""
         try:
-            said = self._line.recv(4_096)
+            data = self._control.recv(4_096)
         except BlockingIOError:
             return True
         except OSError:
             return False
-        if said.startswith(SERVING):
-            self.begun = True
-            self._news.set()
-        if FAILED in said:
-            self.reason = said.partition(FAILED)[2].decode(errors="replace")
-        return bool(said)
+        if data.startswith(SERVING):
+            self.serving = True
+            self._changed.set()
+        if FAILED in data:
+            self.reason = data.partition(FAILED)[2].decode(errors="replace")
+        return bool(data)
 
     def drain(self) -> None:
-        """Have it finish its calls and end. Does not wait."""
+        """Order the worker to finish its calls and exit. Does not wait."""
         self._order(DRAIN)
 
     def close(self) -> None:
-        """Have it end at once, and tell its clients. Does not wait."""
+        """Order the worker to close its connections and exit immediately. Does not wait."""
         self._order(CLOSE)
 
     def _order(self, order: bytes) -> None:
-        if self.begun:
-            with suppress(OSError):  # it has ended
-                self._line.send(order)
-        elif self.is_there:
-            self._process.terminate()  # it has no calls yet, and may not come to listen for a long time
+        if self.serving:
+            with suppress(OSError):  # it has exited
+                self._control.send(order)
+        elif self.is_alive:
+            self._process.terminate()  # it has no calls yet, and may take long to read its control socket
 
     def kill(self) -> None:
-        """End it as it stands. Does not wait."""
+        """Kill the process. Does not wait."""
         if self._process.pid is not None:
             self._process.kill()
 
     def release(self) -> None:
-        """Hear nothing more of it: it has ended. May be called more than once."""
-        if self._line.fileno() != -1:
-            anyio.notify_closing(self._line)
-            self._line.close()
-        self._theirs.close()
+        """Close the control socket after the process has exited. Idempotent."""
+        if self._control.fileno() != -1:
+            anyio.notify_closing(self._control)
+            self._control.close()
+        self._child_control.close()
 
     @property
     def end(self) -> str:
-        """How it has ended, for people."""
+        """How the process ended, for log messages."""
         code = self._process.exitcode
         if code is not None and code < 0:
-            return f"was ended by {signal.Signals(-code).name}"
-        return (
-            f"{'did not start' if code is None else f'ended with {code}'}{f' ({self.reason})' if self.reason else ''}"
-        )
+            return f"was killed by {signal.Signals(-code).name}"
+        outcome = "did not start" if code is None else f"exited with status {code}"
+        return f"{outcome} ({self.reason})" if self.reason else outcome
 
     def __str__(self) -> str:
         return f"worker {self.number} (process {self._process.pid})"
 
     def __repr__(self) -> str:
-        return f"<WorkerProcess {self}, {'serving' if self.begun else 'beginning'}>"
+        return f"<WorkerProcess {self}, {'serving' if self.serving else 'starting'}>"
 
 
-_SETTLED: Final = 10.0
-"""Seconds after which the end of a process says nothing about its begin."""
-_PAUSES: Final = (0.0, 0.5, 1.0, 2.0, 4.0)
-"""Seconds before each further start. One that was killed is replaced at once; one that cannot begin, a resource is
-missing for say, is given time."""
+_STABLE_UPTIME: Final = 10.0
+"""Seconds of uptime after which an exit no longer counts as a failure to start."""
+_RESTART_DELAYS: Final = (0.0, 0.5, 1.0, 2.0, 4.0)
+"""Seconds before each successive restart. The first is immediate; a worker that keeps failing gets more time."""
 
 
 class Restarts:
-    """Counts how often in a row a process has ended soon after its begin."""
+    """Restart backoff: counts consecutive exits of a worker soon after its start."""
 
     __slots__ = ("failures",)
 
@@ -174,19 +171,19 @@ class Restarts:
         self.failures = 0
 
     def next(self, lived: float) -> float | None:
-        """Return the seconds to wait after a process that has served for ``lived`` seconds; None to give up."""
-        self.failures = 1 if lived >= _SETTLED else self.failures + 1
-        return _PAUSES[self.failures - 1] if self.failures <= len(_PAUSES) else None
+        """Return the delay before restarting a worker that served for ``lived`` seconds, or None to stop trying."""
+        self.failures = 1 if lived >= _STABLE_UPTIME else self.failures + 1
+        return _RESTART_DELAYS[self.failures - 1] if self.failures <= len(_RESTART_DELAYS) else None
 
     def __repr__(self) -> str:
         return f"<Restarts after {self.failures} failures>"
 
 
-_LAST: Final = 5.0
-"""Seconds that a process has to end after its calls have: then it is killed."""
+_EXIT_TIMEOUT: Final = 5.0
+"""Seconds that a worker gets to exit before it is killed."""
 
-_LOOK: Final = 0.02
-"""Seconds between two looks at whether the last processes have ended."""
+_EXIT_POLL: Final = 0.02
+"""Seconds between checks whether the last workers have exited."""
 
 
 async def serve_workers(
@@ -199,20 +196,24 @@ async def serve_workers(
     backend_options: Mapping[str, Any] | None = None,
     task_status: TaskStatus[list[str]] = TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve on ``address`` with several processes, as many as there are processors without ``workers``.
+    """Serve on ``address`` with several worker processes. Needs the main thread, and Linux or macOS.
 
-    ``factory()`` is called in each of them and gives the server, or an async context manager around it. It must be
-    something that a new interpreter can import: a function of a module, and the program's own start has to stand under
-    ``if __name__ == "__main__":``. Each process runs the same event loop as this, with ``backend_options`` for
-    :func:`anyio.run`.
+    A worker that exits is restarted. SIGTERM or SIGINT drains all workers, a second signal stops them immediately, and
+    then this returns. SIGHUP starts a rolling restart: each worker serves until its replacement does, and then drains.
+    If a replacement fails to start, the remaining workers are kept. Cancellation stops all workers immediately.
 
-    A process that ends is replaced; if one ends again and again as soon as it has begun, all are ended, and this raises
-    :class:`ConfigurationError` with the reason. SIGTERM and SIGINT drain all, within ``grace`` seconds, and a second
-    one ends them at once; then this returns. SIGHUP renews them, one after the other: each goes on serving until its
-    successor does, and then finishes its calls. If the successor does not come to serve, everything stays as it was.
+    Args:
+        factory: Called in each worker; returns the server, or an async context manager that yields it. It must be a
+            module-level function, and the program must start under ``if __name__ == "__main__":``.
+        address: Where to listen.
+        workers: The number of processes. The default is one per available CPU.
+        grace: Seconds that open calls get to finish in a drain.
+        backlog: The length of the accept queue.
+        backend_options: Passed to :func:`anyio.run` in each worker, which uses the caller's event loop library.
+        task_status: Makes ``await task_group.start(serve_workers, ...)`` return the targets once all workers serve.
 
-    With ``await task_group.start(serve_workers, ...)`` the start returns the targets, when all serve. Needs the main
-    thread of the program, and Linux or macOS. Cancellation ends the processes at once.
+    Raises:
+        ConfigurationError: An argument is invalid, or a worker keeps exiting right after its start.
 
     Example::
 
@@ -223,7 +224,7 @@ async def serve_workers(
             anyio.run(serve_workers, make_server, "0.0.0.0:50051")
     """
     if sys.platform == "win32":
-        raise ConfigurationError("serve_workers is for Linux and macOS: start several servers, each at its own port")
+        raise ConfigurationError("serve_workers needs Linux or macOS; start several servers on separate ports instead")
     check_thread("serve_workers")
     whole("workers", workers, 1, optional=True)
     seconds = duration("grace", grace, zero=True, endless=True)
@@ -243,7 +244,7 @@ def _check_factory(factory: object) -> None:
     try:
         pickle.dumps(factory)
     except Exception as error:
-        text = f"factory is {factory!r}; it must be a function of a module, which other processes can import"
+        text = f"factory is {factory!r}; it must be a module-level function, which other processes can import"
         raise ConfigurationError(text) from error
 
 
@@ -251,8 +252,8 @@ def _processors() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-class _Place:
-    """One of the workers that there are to be, whichever process it is now."""
+class _Slot:
+    """The slot of one worker, which successive processes fill."""
 
     __slots__ = ("number", "restarts", "sockets", "worker")
 
@@ -264,129 +265,129 @@ class _Place:
 
 
 class _Supervisor:
-    """One task decides: it waits for ``_news``, and looks at what there is."""
+    """Manages the workers. One task makes all decisions, each time ``_changed`` is set."""
 
     def __init__(self, plan: WorkerPlan, shared: SharedAddress) -> None:
         self._plan = plan
         self._shared = shared
-        self._places = [_Place(number, sockets) for number, sockets in enumerate(shared.processes)]
-        self._living: dict[WorkerProcess, None] = {}  # a set that keeps the order
-        self._news = Signal()
-        self._renewal_asked = False
-        self._leaving = False
-        self._hurry = False
+        self._slots = [_Slot(number, sockets) for number, sockets in enumerate(shared.processes)]
+        self._workers: dict[WorkerProcess, None] = {}  # an ordered set
+        self._changed = Signal()
+        self._restart_requested = False
+        self._stopping = False
+        self._forced = False
         self._tasks = TaskOwner("a supervisor")
 
     async def run(self, started: Callable[[], None]) -> None:
-        """Keep all places filled until a signal says that it is enough; ``started()`` is called when all serve."""
+        """Keep all slots filled until a shutdown signal. ``started()`` is called once all workers serve."""
         with SignalWatch((signal.SIGTERM, signal.SIGINT, signal.SIGHUP)) as watch:
             async with self._tasks:
-                self._tasks.start_soon(self._hear, watch)
+                self._tasks.start_soon(self._receive, watch)
                 try:
-                    for place in self._places:
-                        place.worker = self._launch(place)
-                    await self._until(lambda: all(place.worker and place.worker.begun for place in self._places))
+                    for slot in self._slots:
+                        slot.worker = self._launch(slot)
+                    await self._wait_for(lambda: all(slot.worker and slot.worker.serving for slot in self._slots))
                     started()
-                    while not self._leaving:
-                        await self._until(lambda: self._renewal_asked)
-                        await self._renew()
+                    while not self._stopping:
+                        await self._wait_for(lambda: self._restart_requested)
+                        await self._rolling_restart()
                     await self._drain()
                 finally:
                     await self._stop()
 
-    async def _hear(self, watch: SignalWatch) -> None:
+    async def _receive(self, watch: SignalWatch) -> None:
         while True:
             number = await watch.wait()
             if number is signal.SIGHUP:
-                self._renewal_asked = True
-            elif self._leaving:
-                self._hurry = True
+                self._restart_requested = True
+            elif self._stopping:
+                self._forced = True
             else:
-                _log.info("%s: the workers drain for at most %g s", number.name, self._plan.grace)
-                self._leaving = True
-            self._news.set()
+                _log.info("received %s: draining the workers for up to %g s", number.name, self._plan.grace)
+                self._stopping = True
+            self._changed.set()
 
-    async def _until(self, condition: Callable[[], object]) -> None:
-        """Wait for something, or for the end."""
-        while not (condition() or self._leaving):
-            await self._news.wait()
+    async def _wait_for(self, condition: Callable[[], object]) -> None:
+        """Wait until ``condition()`` holds or shutdown starts."""
+        while not (condition() or self._stopping):
+            await self._changed.wait()
 
-    # --- the places --------------------------------------------------------------------------------
+    # --- starting and replacing workers ---
 
-    def _launch(self, place: _Place) -> WorkerProcess:
-        worker = WorkerProcess(place.number + 1, self._plan, place.sockets, self._news)
-        self._living[worker] = None
-        self._tasks.start_soon(self._attend, place, worker)
+    def _launch(self, slot: _Slot) -> WorkerProcess:
+        worker = WorkerProcess(slot.number + 1, self._plan, slot.sockets, self._changed)
+        self._workers[worker] = None
+        self._tasks.start_soon(self._supervise, slot, worker)
         return worker
 
-    async def _attend(self, place: _Place, worker: WorkerProcess) -> None:
-        """Run a process, and put another one in its place if it ends without being told to."""
-        began = anyio.current_time()
+    async def _supervise(self, slot: _Slot, worker: WorkerProcess) -> None:
+        """Run a worker, and restart it if it exits unexpectedly."""
+        started_at = anyio.current_time()
         await worker.run()
         worker.release()
-        del self._living[worker]
-        self._news.set()
-        if self._leaving or place.worker is not worker:
+        del self._workers[worker]
+        self._changed.set()
+        if self._stopping or slot.worker is not worker:
             return
-        pause = place.restarts.next(anyio.current_time() - began if worker.begun else 0.0)
+        pause = slot.restarts.next(anyio.current_time() - started_at if worker.serving else 0.0)
         if pause is None:
-            text = f"{worker} {worker.end}, soon after its begin, as {place.restarts.failures - 1} before it"
-            raise ConfigurationError(f"{text}; what they wrote to stderr may say more")
-        _log.warning("%s %s; another one begins in %g s", worker, worker.end, pause)
+            text = f"{worker} {worker.end} soon after starting, as did {slot.restarts.failures - 1} before it"
+            raise ConfigurationError(f"{text}; see their stderr output")
+        _log.warning("%s %s; restarting it in %g s", worker, worker.end, pause)
         await anyio.sleep(pause)
-        if place.worker is worker and not self._leaving:
-            place.worker = self._launch(place)
+        if slot.worker is worker and not self._stopping:
+            slot.worker = self._launch(slot)
 
-    async def _renew(self) -> None:
-        """Replace one process after the other, as long as that goes well."""
-        self._renewal_asked = False
-        for place in self._places:
-            if self._leaving or not await self._replace(place):
+    async def _rolling_restart(self) -> None:
+        """Replace the workers one by one, and stop at the first failure."""
+        self._restart_requested = False
+        for slot in self._slots:
+            if self._stopping or not await self._replace(slot):
                 return
 
-    async def _replace(self, place: _Place) -> bool:
-        """Have another process take a place, as soon as it serves; whether it came to that."""
-        successor, predecessor = self._launch(place), place.worker
+    async def _replace(self, slot: _Slot) -> bool:
+        """Start a replacement for a slot's worker, and drain the old one once it serves. Return whether it did."""
+        successor, predecessor = self._launch(slot), slot.worker
         assert predecessor is not None
-        await self._until(lambda: successor.begun or successor not in self._living)
-        if self._leaving:
+        await self._wait_for(lambda: successor.serving or successor not in self._workers)
+        if self._stopping:
             return False
-        if not successor.begun:
-            _log.error("%s %s; the workers stay as they are", successor, successor.end)
+        if not successor.serving:
+            _log.error("rolling restart aborted: %s %s; keeping the current workers", successor, successor.end)
             return False
-        predecessor, place.worker = place.worker or predecessor, successor
-        _log.info("%s takes the place of %s", successor, predecessor)
+        predecessor, slot.worker = slot.worker or predecessor, successor
+        _log.info("%s replaces %s", successor, predecessor)
         predecessor.drain()
-        await self._until(lambda: predecessor not in self._living)
+        await self._wait_for(lambda: predecessor not in self._workers)
         return True
 
-    # --- the end -----------------------------------------------------------------------------------
+    # --- shutdown ---
 
     async def _drain(self) -> None:
-        # First here: whoever comes when a worker has closed its sockets is to be refused, and not to wait for ever.
+        # Close our copies of the sockets first, or new clients would hang in the accept queue instead of being refused.
         await self._shared.aclose()
-        for worker in self._living:
+        for worker in self._workers:
             worker.drain()
-        with anyio.move_on_after(self._plan.grace + _LAST):
-            while self._living and not self._hurry:
-                await self._news.wait()
+        with anyio.move_on_after(self._plan.grace + _EXIT_TIMEOUT):
+            while self._workers and not self._forced:
+                await self._changed.wait()
 
     async def _stop(self) -> None:
-        """End what is left: at once, and by force if it does not listen."""
-        self._leaving = True
-        left = list(self._living)
+        """Stop the remaining workers immediately, and kill those that do not exit."""
+        self._stopping = True
+        left = list(self._workers)
         with anyio.CancelScope(shield=True):
             for worker in left:
                 worker.close()
-            with anyio.move_on_after(_LAST):
-                await _end_of(left)
+            with anyio.move_on_after(_EXIT_TIMEOUT):
+                await _wait_exited(left)
             for worker in left:
                 worker.kill()
-            await _end_of(left)
+            await _wait_exited(left)
             for worker in left:
                 worker.release()
 
 
-async def _end_of(workers: list[WorkerProcess]) -> None:
-    while any(worker.is_there for worker in workers):  # noqa: ASYNC110 - who would be told may have been cancelled
-        await anyio.sleep(_LOOK)
+async def _wait_exited(workers: list[WorkerProcess]) -> None:
+    while any(worker.is_alive for worker in workers):  # noqa: ASYNC110 - the tasks that would set an event may have been cancelled
+        await anyio.sleep(_EXIT_POLL)

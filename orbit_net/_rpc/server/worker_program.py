@@ -1,4 +1,4 @@
-"""What a worker process does: it makes a server, and serves by sockets that its supervisor has."""
+"""The main function of a worker process: creates a server and serves on its supervisor's sockets."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ if TYPE_CHECKING:
 
 
 ServerFactory: TypeAlias = "Callable[[], AbstractAsyncContextManager[Server]]"
-"""Makes the server of a process, or the block that it lives in."""
+"""Returns a worker's server, or an async context manager that yields it."""
 
-HELD: Final = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
-"""What a process is not to hear before it knows what to do about it."""
+BLOCKED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
+"""Signals that stay blocked until a worker has set its handlers."""
 
-# What a supervisor says.
+# Commands from the supervisor.
 DRAIN: Final = b"d"
 CLOSE: Final = b"c"
-# What a worker says.
+# Status messages from a worker.
 SERVING: Final = b"+"
 FAILED: Final = b"-"
-"""The reason follows."""
+"""Followed by the error text."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerPlan:
-    """What all workers have in common; ``loop`` are the arguments of :func:`anyio.run`."""
+    """The configuration shared by all workers. ``loop`` holds the keyword arguments of :func:`anyio.run`."""
 
     factory: ServerFactory
     address: str
@@ -47,57 +47,57 @@ class WorkerPlan:
     loop: Mapping[str, Any]
 
 
-def run_worker(plan: WorkerPlan, sockets: ProcessSockets, line: socket) -> None:
-    """Serve until told to end, or until the supervisor at the other end of ``line`` has gone."""
-    # Ctrl-C and a terminal that is closed are told to all processes of a program; the supervisor sees to them.
+def run_worker(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+    """Serve until ordered to stop, or until the supervisor closes its end of ``control``."""
+    # Ctrl-C and a terminal hangup reach the whole process group. The supervisor handles them.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
         reset_signal_in_child(number)
-    for inherited in (line, *sockets.own, *sockets.others):
+    for inherited in (control, *sockets.own, *sockets.others):
         close_in_child(inherited)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD)
-    with line:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, BLOCKED_SIGNALS)
+    with control:
         try:
-            anyio.run(_serve, plan, sockets, line, **plan.loop)
+            anyio.run(_serve, plan, sockets, control, **plan.loop)
         except BaseException as error:
             with suppress(OSError):
-                line.send(FAILED + f"{type(error).__name__}: {error}".encode(errors="replace")[:2_000])
+                control.send(FAILED + f"{type(error).__name__}: {error}".encode(errors="replace")[:2_000])
             raise
 
 
-async def _serve(plan: WorkerPlan, sockets: ProcessSockets, line: socket) -> None:
-    line.setblocking(False)
+async def _serve(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+    control.setblocking(False)
     async with plan.factory() as server, TaskOwner("a worker") as tasks:
-        told = anyio.Event()
-        await tasks.start(_hear_signal, told)
+        stop = anyio.Event()
+        await tasks.start(_watch_signal, stop)
         await server.listen(plan.address, sockets=sockets.own)
         await server.stand_in(sockets.others)
-        line.send(SERVING)
-        tasks.start_soon(_hear_supervisor, line, told, server)
-        tasks.start_soon(_drain, told, server, plan.grace)
+        control.send(SERVING)
+        tasks.start_soon(_watch_supervisor, control, stop, server)
+        tasks.start_soon(_drain, stop, server, plan.grace)
         await server.wait_closed()
 
 
-async def _hear_signal(told: anyio.Event, *, task_status: anyio.abc.TaskStatus[None]) -> None:
+async def _watch_signal(stop: anyio.Event, *, task_status: anyio.abc.TaskStatus[None]) -> None:
     with SignalWatch([signal.SIGTERM]) as watch:
         task_status.started()
-        # More than one means no more: whoever ends a group of processes tells the supervisor as well.
+        # A second SIGTERM does not force an exit: a signal to the process group also reaches the supervisor.
         while True:
             await watch.wait()
-            told.set()
+            stop.set()
 
 
-async def _hear_supervisor(line: socket, told: anyio.Event, server: Server) -> None:
+async def _watch_supervisor(control: socket, stop: anyio.Event, server: Server) -> None:
     while True:
-        await anyio.wait_readable(line)
-        orders = line.recv(16)
-        told.set()
+        await anyio.wait_readable(control)
+        orders = control.recv(16)
+        stop.set()
         if CLOSE in orders:
             server.close()
-        if not orders:  # it has ended, and nobody would replace this process
+        if not orders:  # the supervisor has exited
             return
 
 
-async def _drain(told: anyio.Event, server: Server, grace: float) -> None:
-    await told.wait()
+async def _drain(stop: anyio.Event, server: Server, grace: float) -> None:
+    await stop.wait()
     await server.drain(grace)

@@ -1,4 +1,4 @@
-"""A channel for code that blocks."""
+"""The blocking channel."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.channel import Channel as AsyncChannel
-from orbit_net._rpc.sync.loop_bound import LoopBound, ResidentBlock
+from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 
 @set_module("orbit_net.sync")
-class Channel(ResidentBlock[AsyncChannel]):
-    """Calls to one target from any threads, by stubs whose methods block.
+class Channel(BlockingResource[AsyncChannel]):
+    """A thread-safe channel to one target, for blocking stubs.
 
-    The options are those of :class:`orbit_net.client.Channel`. What they name (interceptors, a codec, a resolver) runs
-    in the event loop of :mod:`orbit_net.sync`, so it must not block.
+    The arguments are those of :class:`orbit_net.client.Channel`. Interceptors, codecs and resolvers run on the
+    background event loop, so they must not block.
 
-    It opens with its first call. Leaving the ``with`` block or :meth:`close` ends it, and open calls with it; a channel
-    that lives as long as the program, in a module say, needs neither. In a process that was forked it connects anew.
+    The channel opens on its first call. :meth:`close`, or exiting its ``with`` block, closes it and fails open calls. A
+    channel that lasts as long as the program needs neither. In a forked process it reconnects.
 
     Example::
 
@@ -71,24 +71,24 @@ class Channel(ResidentBlock[AsyncChannel]):
             resolve=resolve,
             balancing=balancing,
         )
-        self._resident = LoopBound("the channel", make)
+        self._bound = LoopBound("the channel", make)
 
     @property
     def target(self) -> str:
-        """What the channel calls."""
-        return self._resident.object.target
+        """The target that the channel connects to."""
+        return self._bound.object.target
 
     @property
     def state(self) -> Connectivity:
-        """Whether there is a connection, as gRPC's connectivity states."""
-        return self._resident.object.state
+        """The channel's gRPC connectivity state."""
+        return self._bound.object.state
 
     def at_home(self) -> tuple[LoopThread, AsyncChannel]:
-        """Return the loop thread and the open channel in it, for what is to be done there.
+        """Return the loop thread and the open async channel that runs on it. Internal.
 
         Raises :class:`~orbit_net.errors.ConfigurationError` after :meth:`close`.
         """
-        return self._resident.at_home()
+        return self._bound.at_home()
 
     def __repr__(self) -> str:
-        return f"<sync.Channel of {self._resident.object!r}>"
+        return f"<sync.Channel of {self._bound.object!r}>"

@@ -1,4 +1,4 @@
-"""A call in which both sides send as they like, for threads that block."""
+"""The blocking interface of a bidirectional streaming call."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ Reply = TypeVar("Reply")
 
 @set_module("orbit_net.sync")
 class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
-    """One call: a block that sends messages of one type and receives messages of another, or an iterator of these.
+    """A blocking bidirectional call: a context manager, and an iterator over the responses.
 
-    Every operation raises :class:`~orbit_net.errors.RpcError` when the call has failed. Leaving the block normally
-    waits for the status of a call whose answer is due; leaving it early or by an exception cancels the call. One thread
+    Every operation raises :class:`~orbit_net.errors.RpcError` if the call has failed. Exiting the block normally waits
+    for the status if the response is complete or due; exiting early or with an exception cancels the call. One thread
     may receive while others send.
     """
 
     _call: AsyncStream[Request, Reply]
 
     def send_message(self, message: Request, *, end: bool = False, compress: bool = True) -> None:
-        """Send one message; ``end`` says that it is the last.
+        """Send one message, and with ``end`` close the sending side.
 
-        Returns when it is queued, and waits for the server's window. ``compress=False`` sends this message as it is.
-        Raises :class:`~orbit_net.errors.EncodeError` when the message does not fit its type; the call goes on then.
+        Returns when the message is queued, and blocks under backpressure. ``compress=False`` sends it uncompressed.
+        Raises :class:`~orbit_net.errors.EncodeError` if it does not match its type; the call stays open.
         """
         self._run(self._send, message, end, compress)
 
@@ -40,7 +40,7 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
         await self._call.send_message(message, end=end, compress=compress)
 
     def end(self) -> None:
-        """End the request; the server may go on."""
+        """Close the sending side. The server may keep sending."""
         self._run(self._call.end)
 
     def recv_message(self) -> Reply | None:
@@ -51,7 +51,7 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if kind is None and not self._over:
+            if kind is None and not self._closed:
                 self._run(self._leave)
         finally:
             self.close()

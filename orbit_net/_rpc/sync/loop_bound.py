@@ -1,4 +1,4 @@
-"""Something asynchronous that lives in the loop thread, for an object whose user blocks."""
+"""Async resources that the loop thread owns on behalf of blocking objects."""
 
 from __future__ import annotations
 
@@ -18,35 +18,35 @@ Kind = TypeVar("Kind", bound=Openable)
 
 
 class LoopBound(Generic[Kind]):
-    """What ``make()`` returns: opened when it is first needed, closed when asked for, dropped, or the program ends.
+    """The result of ``make()``, opened on first use, and closed on request, on garbage collection or at exit.
 
-    In a process that was forked it is made and opened anew. ``name`` is what errors call it: "the channel".
+    A forked process creates and opens a new one. ``name`` appears in errors: "the channel".
     """
 
     def __init__(self, name: str, make: Callable[[], Kind]) -> None:
         self._name = name
         self._make = make
-        self._object = make()  # now, for the errors of whoever gives what it cannot be made of
+        self._object = make()  # now, so that invalid arguments raise here
         self._thread: LoopThread | None = None
         self._closed = False
 
     @property
     def object(self) -> Kind:
-        """The one of this process, to look at; it may not be open."""
+        """The async object of this process, for inspection. It may not be open."""
         return self._object
 
     def at_home(self) -> tuple[LoopThread, Kind]:
-        """Return where it lives, and itself, open. Raises :class:`ConfigurationError` after :meth:`close`."""
+        """Return the loop thread and the open object. Raises :class:`ConfigurationError` after :meth:`close`."""
         thread = loop_thread()
         if self._thread is not thread:
-            # Not in the context of this call, whose deadline is not that of what lives on.
+            # In an empty context, so that background tasks do not inherit this call's deadline.
             Context().run(thread.run, self._open, thread)
         if self._closed:
-            raise ConfigurationError(f"{self._name} is closed; make a new one")
+            raise ConfigurationError(f"{self._name} is closed; create a new one")
         return thread, self._object
 
     async def _open(self, thread: LoopThread) -> None:
-        # Two threads may want it at once; to open a channel or a server waits for nothing, so neither comes in between.
+        # Two threads may race here. Opening a channel or server never suspends, so this is atomic.
         if self._thread is thread or self._closed:
             return
         if self._thread is not None:
@@ -56,7 +56,7 @@ class LoopBound(Generic[Kind]):
         self._thread = thread
 
     def close(self) -> None:
-        """Close it, and wait for that. May be called more than once, and before it was opened."""
+        """Close the object and wait for that. Idempotent, and allowed before it was opened."""
         self._closed = True
         if self._thread is not None and self._thread.gone is None:
             self._thread.run(self._close, self._thread)
@@ -66,22 +66,22 @@ class LoopBound(Generic[Kind]):
         thread.forget(self._object)
 
     def __del__(self) -> None:
-        thread = getattr(self, "_thread", None)  # there is none if make() has raised
+        thread = getattr(self, "_thread", None)  # unset if make() raised
         if thread is not None and not self._closed:
             thread.dismiss(self._object)
 
 
-class ResidentBlock(Generic[Kind]):
-    """What a user who blocks opens by ``with``, and closes: ``_resident`` lives in the loop thread for it."""
+class BlockingResource(Generic[Kind]):
+    """The context manager protocol of a blocking object whose async counterpart is ``_bound``."""
 
-    _resident: LoopBound[Kind]
+    _bound: LoopBound[Kind]
 
     def close(self) -> None:
-        """Close, and wait until the connections have ended: calls that are open fail with UNAVAILABLE."""
-        self._resident.close()
+        """Close, and wait until all connections have ended. Open calls fail with UNAVAILABLE."""
+        self._bound.close()
 
     def __enter__(self) -> Self:
-        self._resident.at_home()
+        self._bound.at_home()
         return self
 
     def __exit__(

@@ -1,8 +1,7 @@
-"""The event loop of blocking code: one thread of the process, in which everything of :mod:`orbit_net.sync` lives.
+"""The background event loop thread that runs everything in :mod:`orbit_net.sync`, one per process.
 
-anyio's blocking portal would do, but for three things: a call through it costs two to three times as much, because its
-caller waits twice; it ends for all when one call raises KeyboardInterrupt; and a process that was forked waits for ever
-for a thread that it has not got.
+anyio's blocking portal is not used for three reasons: a call through it costs two to three times as much, one
+KeyboardInterrupt stops it for all callers, and in a forked process it waits forever for a thread that does not exist.
 """
 
 from __future__ import annotations
@@ -31,21 +30,21 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-_LAST_WORDS: Final = 3.0
-"""Seconds that a program which ends waits for its channels and servers to say goodbye."""
+_EXIT_GRACE: Final = 3.0
+"""Seconds that an exiting program waits for its channels and servers to close."""
 
 
 class LoopThread:
-    """A thread with an event loop, which is asyncio's; :func:`loop_thread` has the one of the process."""
+    """A thread that runs an asyncio event loop. :func:`loop_thread` returns the one of this process."""
 
     last_started: ClassVar[LoopThread | None] = None
 
     def __init__(self) -> None:
         self._operations: dict[Operation[Any], object] = {}
-        self._residents: dict[Openable, object] = {}
+        self._resources: dict[Openable, object] = {}
         self._call: Callable[..., object] | None = None
         self._spawn: Callable[..., object] | None = None
-        self._begun = threading.Event()
+        self._started = threading.Event()
         self._ending = Signal()
         self._gone: str | None = None
         self._abandoned = False
@@ -57,19 +56,19 @@ class LoopThread:
         """Start the thread. Raises :class:`ConfigurationError` if that is not possible."""
         self._alive.acquire()
         try:
-            self.threads.start(self._live)
+            self.threads.start(self._main)
         except RuntimeError as error:
             self.abandon(f"no thread can be started: {error}")
             raise ConfigurationError(f"no thread can be started for blocking calls: {error}") from error
 
     @property
     def gone(self) -> str | None:
-        """Why nothing can run here any more; None while it can."""
+        """The reason why the loop has stopped, or None while it runs."""
         return self._gone
 
     @property
     def abandoned(self) -> bool:
-        """Whether another one is to take its place; not so at the end of the program."""
+        """Whether a new loop thread should replace this one. False at program exit."""
         return self._abandoned
 
     @property
@@ -77,7 +76,7 @@ class LoopThread:
         """Whether the caller runs in this thread."""
         return self.threads.get_ident() == self._ident
 
-    # --- called by other threads -----------------------------------------------------------------
+    # --- called by other threads ---
 
     def run(
         self,
@@ -85,11 +84,11 @@ class LoopThread:
         *args: Any,
         interrupted: Callable[[], object] | None = None,
     ) -> Result:
-        """Await ``function(*args)`` there, and return or raise here what comes of it.
+        """Await ``function(*args)`` on the loop, and return its result or raise its exception.
 
-        What a signal raises here meanwhile, KeyboardInterrupt say, leaves at once; behind it the operation is
-        cancelled, and then ``interrupted()`` is called there. Raises :class:`ConfigurationError` in the thread of the
-        loop itself, which would wait for itself, and when the loop is gone.
+        An exception from a signal handler, such as KeyboardInterrupt, propagates immediately. The operation is then
+        cancelled and ``interrupted()`` is called on the loop. Raises :class:`ConfigurationError` if the loop has
+        stopped, or in the loop thread itself, which would deadlock.
         """
         operation = Operation(function, args, self.threads)
         try:
@@ -101,9 +100,9 @@ class LoopThread:
         return operation.result()
 
     def begin(self, operation: Operation[Any]) -> None:
-        """Begin an operation there; the caller waits for it, and cancels it if anything at all is raised meanwhile.
+        """Start an operation on the loop. The caller waits for it, and must cancel it on any exception.
 
-        A signal may raise between any two steps here, so nothing is to begin that the caller does not know already.
+        The caller creates the operation first, because a signal handler may raise between any two steps here.
         """
         if self.is_current:
             raise ConfigurationError(
@@ -114,75 +113,74 @@ class LoopThread:
         self.call_soon(self._start, operation)
 
     def cancel(self, operation: Operation[Any], then: Callable[[], object] | None = None) -> None:
-        """Stop an operation for which nobody waits any more, and call ``then()`` there. Does not wait, nor raise."""
+        """Cancel an abandoned operation, and call ``then()`` on the loop. Neither waits nor raises."""
         with suppress(ConfigurationError):
             self.call_soon(self._cancel, operation, then)
 
     def call_soon(self, function: Callable[..., object], *args: Any) -> None:
-        """Have the loop call ``function(*args)``, which must not raise, in a copy of this thread's context."""
+        """Schedule ``function(*args)`` on the loop, in a copy of this thread's context. It must not raise."""
         if self._call is None:
-            self._begun.wait()
+            self._started.wait()
         if self._gone is None and self._call is not None:
             try:
                 self._call(_in_asyncio, function, args)
-            except RuntimeError:  # it is ending
+            except RuntimeError:  # the loop is closing
                 pass
             else:
                 return
-        raise ConfigurationError(f"there is no event loop for a blocking call: {self._gone or 'it is ending'}")
+        raise ConfigurationError(f"there is no event loop for a blocking call: {self._gone or 'it is closing'}")
 
-    def dismiss(self, resident: Openable) -> None:
-        """Close what nobody has any more. Does not wait, nor raise."""
+    def dismiss(self, resource: Openable) -> None:
+        """Close an unreferenced resource in the background. Neither waits nor raises."""
         with suppress(ConfigurationError):
-            self.call_soon(self._dismiss, resident)
+            self.call_soon(self._dismiss, resource)
 
-    # --- called in the loop ----------------------------------------------------------------------
+    # --- called on the loop ---
 
-    def keep(self, resident: Openable) -> None:
-        """Close ``resident`` when the program ends, if it is not closed by then."""
-        self._residents[resident] = None
+    def keep(self, resource: Openable) -> None:
+        """Register ``resource`` to be closed at program exit."""
+        self._resources[resource] = None
 
-    def forget(self, resident: Openable) -> None:
-        """Take notice that ``resident`` was closed."""
-        self._residents.pop(resident, None)
+    def forget(self, resource: Openable) -> None:
+        """Unregister a closed ``resource``."""
+        self._resources.pop(resource, None)
 
     def _start(self, operation: Operation[Any]) -> None:
         assert self._spawn is not None  # the loop runs
-        self._operations[operation] = self._spawn(self._carry_out, operation)
+        self._operations[operation] = self._spawn(self._execute, operation)
 
     def _cancel(self, operation: Operation[Any], then: Callable[[], object] | None) -> None:
         if self._operations.get(operation) is None:
-            self._operations.pop(operation, None)  # the signal came before it was begun
+            self._operations.pop(operation, None)  # interrupted before it started
         operation.cancel()
         if then is not None:
             then()
 
-    async def _carry_out(self, operation: Operation[Any]) -> None:
-        # What the end of the loop has cut short is not told of here. While the program ends, only daemons wait, for the
-        # other threads were waited for: they wait on, and end with it, instead of printing the traceback of an error
-        # that nobody has made. And a loop that fails has a reason, which its thread knows.
+    async def _execute(self, operation: Operation[Any]) -> None:
+        # An operation that the loop's shutdown cancels does not wake its caller. At program exit only daemon threads
+        # still wait, and they should end silently. If the loop fails, abandon() reports the reason.
         if await operation.run() and self._gone is None:
             operation.end()
             self._operations.pop(operation, None)
 
-    def _dismiss(self, resident: Openable) -> None:
+    def _dismiss(self, resource: Openable) -> None:
         assert self._spawn is not None
-        self._residents[resident] = self._spawn(self._close, resident)
+        self._resources[resource] = self._spawn(self._close, resource)
 
-    async def _close(self, resident: Openable) -> None:
-        with suppress(BaseException):  # there is nobody left to be told
-            await resident.aclose()
-        self.forget(resident)
+    async def _close(self, resource: Openable) -> None:
+        with suppress(BaseException):  # there is no caller to report it to
+            await resource.aclose()
+        self.forget(resource)
 
-    # --- its life --------------------------------------------------------------------------------
+    # --- lifecycle ---
 
-    def _live(self) -> None:
+    def _main(self) -> None:
         self._ident = self.threads.get_ident()
         LoopThread.last_started = self
         try:
             self.threads.run_loop(self._serve)
-        except BaseException as error:  # noqa: BLE001 - those who wait are told
-            self.abandon(f"it has failed by {error!r}")
+        except BaseException as error:  # noqa: BLE001 - reported to the waiting threads
+            self.abandon(f"the event loop failed with {error!r}")
         finally:
             self._ident = None
             self._alive.release()
@@ -190,51 +188,52 @@ class LoopThread:
     async def _serve(self) -> None:
         self._spawn = spawner()
         self._call = loop_caller()
-        self._begun.set()
+        self._started.set()
         while self._gone is None:
             await self._ending.wait()
-        with anyio.move_on_after(_LAST_WORDS):
+        with anyio.move_on_after(_EXIT_GRACE):
             async with anyio.create_task_group() as tasks:
-                for resident in list(self._residents):
-                    tasks.start_soon(self._close, resident)
+                for resource in list(self._resources):
+                    tasks.start_soon(self._close, resource)
 
     def end(self) -> None:
-        """Close all that lives here, and end the thread: for the end of the program."""
+        """Close all resources and stop the thread, at program exit."""
         with suppress(ConfigurationError):
             self.call_soon(self._end)
-            self._alive.acquire(timeout=2 * _LAST_WORDS)
+            self._alive.acquire(timeout=2 * _EXIT_GRACE)
 
     def _end(self) -> None:
-        self._gone = "the program ends"
+        self._gone = "the program is exiting"
         self._ending.set()
 
     def abandon(self, reason: str) -> None:
-        """Take notice that there is no such thread any more, and tell those who wait for it."""
+        """Mark the thread as gone, and fail all pending operations."""
         self._gone, self._abandoned = reason, True
-        self._begun.set()
+        self._started.set()
         for operation in list(self._operations):
-            operation.end(ConfigurationError(f"nobody will answer this call: {reason}"))
+            operation.end(ConfigurationError(f"the blocking call cannot complete: {reason}"))
 
 
 def _in_asyncio(function: Callable[..., object], args: tuple[Any, ...]) -> None:
-    # The context of a task of trio says that it is one, and would be believed here.
+    # A context copied from a trio task would make sniffio report trio here.
     sniffio = sys.modules.get("sniffio")
     if sniffio is not None:
         sniffio.current_async_library_cvar.set("asyncio")
     function(*args)
 
 
-_starting: Final = fork_safe_lock()  # reentrant: a signal may come while it is held, and its handler make a call
+_starting: Final = fork_safe_lock()  # reentrant: a signal handler may make a call while it is held
 _current: LoopThread | None = None
-_lost: Final[list[LoopThread]] = []
-"""Those of the processes that this one was forked from. They are kept: what they have in hand would say goodbye to its
-peers when it is collected, on connections that belong to others."""
+_inherited: Final[list[LoopThread]] = []
+"""The loop threads of parent processes. Kept alive, because collecting their connections would send GOAWAY on sockets
+that belong to the parent.
+"""
 
 
 def loop_thread() -> LoopThread:
-    """Return the one of this process, which begins with the first call, and anew in a process that was forked.
+    """Return this process's loop thread, started on first use and again after a fork.
 
-    Raises :class:`ConfigurationError` when no thread can be started.
+    Raises :class:`ConfigurationError` if no thread can be started.
     """
     thread = _current
     return _begin() if thread is None or thread.abandoned else thread
@@ -245,7 +244,7 @@ def _begin() -> LoopThread:
     with _starting:
         if _current is None or _current.abandoned:  # else another thread was first
             if sys.is_finalizing():
-                raise ConfigurationError("there is no event loop for a blocking call: the program ends")
+                raise ConfigurationError("there is no event loop for a blocking call: the program is exiting")
             thread = LoopThread()
             thread.start()
             _current = thread
@@ -280,7 +279,7 @@ class _Exit:
 
 def _end() -> None:
     if _current is not None:
-        with suppress(KeyboardInterrupt):  # who is in such a hurry gets no goodbye
+        with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the graceful close
             _current.end()
 
 
@@ -292,9 +291,9 @@ def _start_before_exit() -> None:
 def _after_fork() -> None:
     global _current
     if _current is not None:
-        _lost.append(_current)
+        _inherited.append(_current)
         _current.threads.freeze()
-        _current.abandon("it belongs to the process that this one was forked from; begin anew")
+        _current.abandon("the event loop belongs to the parent of this forked process; start a new call")
         _current = None
 
 

@@ -1,4 +1,4 @@
-"""What one thread waits for while the event loop of another does it."""
+"""An async operation that the loop thread runs while another thread waits for it."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ Result = TypeVar("Result")
 
 
 class Operation(Generic[Result]):
-    """``await function(*args)``, with the deadline of the handler that the thread works for, if it does.
+    """``await function(*args)``, run on the loop thread in a copy of the waiting thread's context.
 
-    Made and awaited by one thread, and carried out by the loop of another, in a copy of the first one's context.
+    If that thread works for a handler, the operation inherits the handler's deadline.
     """
 
     __slots__ = (
@@ -52,59 +52,59 @@ class Operation(Generic[Result]):
         self._cancelled = False
         self._error: BaseException | None = None
 
-    # --- in the thread that waits ----------------------------------------------------------------
+    # --- called by the waiting thread ---
 
     def wait(self) -> None:
-        """Wait for the end. Raises only what a signal does."""
+        """Wait until the operation ends. Raises only exceptions from signal handlers."""
         self._threads.acquire(self._lock)
 
     def result(self) -> Result:
-        """Return or raise what has come of it, once."""
+        """Return the result or raise the exception. Call it once."""
         if self._error is None:
             return self._result
         try:
             raise self._error
         finally:
-            self._error = None  # the two would hold each other until a full collection
+            self._error = None  # breaks a reference cycle
 
-    # --- in the loop -----------------------------------------------------------------------------
+    # --- called on the loop ---
 
     async def run(self) -> bool:
-        """Do it, and return whether it is done; else the loop ends. What it raises is for the thread that waits."""
+        """Run the operation and store its outcome. Return False if the loop's shutdown cancelled it."""
         if self._cancelled:
-            return True  # what never waits would be done all the same
+            return True  # a cancel scope would not stop a function that never suspends
         if self._seconds is not None:
             inherited_deadline.set(anyio.current_time() + self._seconds)
         self._scope = anyio.CancelScope()
         try:
             with self._scope:
                 self._result = await self._function(*self._args)
-        except BaseException as error:  # noqa: BLE001 - see above
+        except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
             if is_loop_shutdown(error):
                 return False
             self._error = error
         return True
 
     def end(self, error: BaseException | None = None) -> None:
-        """Wake who waits, by an error if there is one."""
+        """Wake the waiting thread, with ``error`` if one is given."""
         if not self._done:
             self._done = True
             self._error = error or self._error
             self._lock.release()
 
     def cancel(self) -> None:
-        """Stop, or do not begin: nobody waits any more."""
+        """Cancel the operation, or keep it from starting."""
         self._cancelled = True
         if self._scope is not None:
             self._scope.cancel()
 
 
 def _seconds_left() -> float | None:
-    """Return how long the handler has that this thread works for; each event loop has a clock of its own."""
-    until = inherited_deadline.get()
-    if until is None:
+    """Return the seconds until the inherited deadline, if any. Each event loop has its own clock."""
+    deadline = inherited_deadline.get()
+    if deadline is None:
         return None
     for clock in (anyio.current_time, lambda: anyio.from_thread.run_sync(anyio.current_time)):
-        with suppress(RuntimeError):  # this is no task; this is no thread of anyio's
-            return until - clock()
-    return until - time.monotonic()  # asyncio's clock, whose own threads are what is left
+        with suppress(RuntimeError):  # not in a task, or not in an anyio worker thread
+            return deadline - clock()
+    return deadline - time.monotonic()  # a worker thread of asyncio, which uses this clock

@@ -1,4 +1,4 @@
-"""What is known of a call that gives its reply alone."""
+""":func:`with_call`: access to the metadata, status and peer of a blocking call with a unary response."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _records: ContextVar[list[CallFacts] | None] = ContextVar("orbit_net_sync_record
 def with_call(
     method: Callable[Parameters, Reply], /, *args: Parameters.args, **kwargs: Parameters.kwargs
 ) -> tuple[Reply, CallFacts]:
-    """Return the reply of ``method(*args, **kwargs)``, and the call: its metadata, its status and its peer.
+    """Call ``method(*args, **kwargs)``, and return its response with the call's metadata, status and peer.
 
-    ``method`` is one of a stub that gives one reply; :class:`ConfigurationError` for any other. When the call fails,
-    its error has the trailing metadata.
+    Raises :class:`ConfigurationError` unless ``method`` is a stub method with a unary response. If the call fails, the
+    error has the trailing metadata.
 
     Example::
 
@@ -39,12 +39,12 @@ def with_call(
     finally:
         _records.reset(token)
     if not records:
-        raise ConfigurationError(f"{method!r} has made no call that has one reply")
+        raise ConfigurationError(f"{method!r} did not make a call with a unary response")
     return reply, records[-1]
 
 
 def record(call: CallFacts) -> None:
-    """Keep a call that was answered, if :func:`with_call` wants it."""
+    """Record a completed call, if it runs inside :func:`with_call`."""
     records = _records.get()
     if records is not None:
         records.append(call)

@@ -1,4 +1,4 @@
-"""Request messages on their way from the thread that makes them to the event loop that sends them."""
+"""A bounded queue of request messages from a producer thread to the event loop."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 
-_AHEAD: Final = 32
-"""Messages that an iterable may be ahead of the call: enough that its thread seldom has to wait for the other one."""
+_CAPACITY: Final = 32
+"""Messages that the producer may be ahead of the call: enough that it rarely waits for the loop."""
 
 
 class RequestQueue(Generic[Request]):
-    """A plain iterable, which may block, as an asynchronous one: :meth:`feed` runs it, in a thread that may wait.
+    """Adapts a blocking iterable to an async one. :meth:`feed` runs the iterable in the producer thread.
 
-    That thread waits while the queue is full, and so for the window of the server.
+    That thread blocks while the queue is full, which passes flow-control backpressure on to it.
     """
 
     def __init__(self, thread: LoopThread) -> None:
@@ -34,27 +34,27 @@ class RequestQueue(Generic[Request]):
         self._messages: deque[Request] = deque()
         self._added = Signal()
         self._taken = Signal()
-        self._called = False
+        self._wake_pending = False
         self._ended = False
         self._closed = False
         self._error: BaseException | None = None
 
-    # --- in the thread that makes the messages ---------------------------------------------------
+    # --- called by the producer thread ---
 
     def feed(self, messages: Iterable[Request]) -> None:
-        """Queue all of ``messages`` and the end, or as many as are wanted. Raises what the iterable does."""
+        """Queue all ``messages``, or stop early if the queue is closed. The iterable's exceptions propagate."""
         iterator = iter(messages)
         try:
             for message in iterator:
-                if len(self._messages) >= _AHEAD:
-                    self._thread.run(self._room)
+                if len(self._messages) >= _CAPACITY:
+                    self._thread.run(self._wait_for_capacity)
                 if self._closed:
                     break
                 self._messages.append(message)
                 self._wake()
         finally:
             if isinstance(iterator, Generator):
-                iterator.close()  # now, and not when it is collected
+                iterator.close()  # now, not at garbage collection
         self._end()
 
     def _end(self, error: BaseException | None = None) -> None:
@@ -63,19 +63,19 @@ class RequestQueue(Generic[Request]):
         self._wake()
 
     def _wake(self) -> None:
-        # Once for all that is queued until the loop has its turn: it looks at the queue after that and misses nothing.
-        if not self._called:
-            self._called = True
-            self._thread.call_soon(self._look)
+        # One wake-up covers everything queued until the loop runs it, since the loop checks the queue afterwards.
+        if not self._wake_pending:
+            self._wake_pending = True
+            self._thread.call_soon(self._on_wake)
 
-    # --- in the loop -----------------------------------------------------------------------------
+    # --- called on the loop ---
 
-    def _look(self) -> None:
-        self._called = False
+    def _on_wake(self) -> None:
+        self._wake_pending = False
         self._added.set()
 
-    async def _room(self) -> None:
-        while len(self._messages) > _AHEAD // 2 and not self._closed:
+    async def _wait_for_capacity(self) -> None:
+        while len(self._messages) > _CAPACITY // 2 and not self._closed:
             await self._taken.wait()
 
     def __aiter__(self) -> Self:
@@ -83,7 +83,7 @@ class RequestQueue(Generic[Request]):
 
     async def __anext__(self) -> Request:
         while not self._messages:
-            if self._ended and not self._messages:  # the last one may have come between the two
+            if self._ended and not self._messages:  # the last message may have arrived between the two checks
                 if self._error is not None:
                     raise self._error
                 raise StopAsyncIteration
@@ -92,13 +92,13 @@ class RequestQueue(Generic[Request]):
         return self._messages.popleft()
 
     async def aclose(self) -> None:
-        """Want no more: the iterable is closed when it gives its next message."""
+        """Close the queue. The producer closes the iterable when that yields its next message."""
         self._closed = True
         self._taken.set()
 
 
 class RequestThread(RequestQueue[Request]):
-    """The same for a thread that has something else to do: ``messages`` run in one of their own, in its context."""
+    """A :class:`RequestQueue` that runs ``messages`` in a new thread, in a copy of the caller's context."""
 
     def __init__(self, thread: LoopThread, messages: Iterable[Request]) -> None:
         super().__init__(thread)
@@ -106,13 +106,13 @@ class RequestThread(RequestQueue[Request]):
         self._context = copy_context()
 
     def __aiter__(self) -> Self:
-        # A daemon: an iterable that waits for something must not keep the program from its end.
+        # A daemon thread, so that a blocked iterable cannot keep the program from exiting.
         self._thread.threads.start(self._context.run, self._run)
         return self
 
     def _run(self) -> None:
-        with suppress(ConfigurationError):  # the program ends
+        with suppress(ConfigurationError):  # the program is exiting
             try:
                 self.feed(self._iterable)
-            except BaseException as error:  # noqa: BLE001 - the call raises it where its replies are received
+            except BaseException as error:  # noqa: BLE001 - raised where the responses are received
                 self._end(error)

@@ -1,4 +1,4 @@
-"""The replies of a call, for a thread that blocks."""
+"""The blocking iterator over a streaming response."""
 
 from __future__ import annotations
 
@@ -22,27 +22,27 @@ Reply = TypeVar("Reply")
 Result = TypeVar("Result")
 
 _BURST: Final = 64
-"""Messages that are fetched from the loop in one go if they are there."""
+"""The maximum number of buffered messages fetched from the loop in one round trip."""
 
 
 @set_module("orbit_net.sync")
 class ResponseStream(CallFacts, Generic[Reply]):
-    """The replies of a call, to be iterated over. Its request is on its way already.
+    """A blocking iterator over the responses of a call that has already started.
 
-    Leaving its ``with`` block, :meth:`close`, and dropping it cancel the call if it is still open: the server is told.
-    So does a KeyboardInterrupt that comes while a message is waited for. Raises
-    :class:`~orbit_net.errors.RpcError` when the call fails. One thread may receive at a time.
+    The call is cancelled by :meth:`close`, by exiting the ``with`` block, by garbage collection, and by a
+    KeyboardInterrupt while waiting for a message. Raises :class:`~orbit_net.errors.RpcError` if the call fails. One
+    thread may receive at a time.
     """
 
-    _over = True  # until there is something to close
+    _closed = True  # for __del__, if __init__ is interrupted
 
     def __init__(self, thread: LoopThread, call: AsyncStream[Any, Reply], owner: object) -> None:
         super().__init__(call)
         self._thread = thread
-        self._owner = owner  # the channel, which would be closed when nobody has it any more
+        self._owner = owner  # keeps the channel from being collected and closed
         self._arrived: deque[Reply | None] = deque()
         self._error: BaseException | None = None
-        self._over = False
+        self._closed = False
 
     def _run(self, function: Callable[..., Awaitable[Result]], *args: Any) -> Result:
         return self._thread.run(function, *args, interrupted=self._call.close)
@@ -55,7 +55,7 @@ class ResponseStream(CallFacts, Generic[Reply]):
         return self._arrived.popleft()
 
     async def _fetch(self) -> None:
-        """Take what has arrived, after a wait for the first; an error comes after the messages before it."""
+        """Wait for one message, and take any others that are buffered. An error is deferred until they are consumed."""
         try:
             while True:
                 message = await self._call.recv_message()
@@ -72,7 +72,7 @@ class ResponseStream(CallFacts, Generic[Reply]):
 
     def __next__(self) -> Reply:
         try:
-            message = None if self._over else self._receive()
+            message = None if self._closed else self._receive()
         except BaseException:
             self.close()
             raise
@@ -82,14 +82,14 @@ class ResponseStream(CallFacts, Generic[Reply]):
         return message
 
     def close(self) -> None:
-        """Cancel the call if it is still open. Does not wait, may be called more than once and by any thread."""
-        if not self._over:
-            with suppress(ConfigurationError):  # the program ends, or this is a forked process
+        """Cancel the call if it is still open. Thread-safe and idempotent; does not wait."""
+        if not self._closed:
+            with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
                 self._thread.call_soon(self._call.close)
-            self._over = True
+            self._closed = True
 
     def cancel(self) -> None:
-        """Do the same."""
+        """Cancel the call if it is still open. An alias of :meth:`close`."""
         self.close()
 
     def __enter__(self) -> Self:

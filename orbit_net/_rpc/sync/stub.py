@@ -1,4 +1,4 @@
-"""The base of generated stubs whose methods block: the four kinds of call."""
+"""The base class of generated blocking stubs."""
 
 from __future__ import annotations
 
@@ -38,18 +38,18 @@ Stream = TypeVar("Stream")
 
 @set_module("orbit_net.sync")
 class Stub:
-    """Calls of one service on one channel. Each method waits for its answer, and any thread may call it.
+    """A blocking, thread-safe client of one service on one channel.
 
-    The options hold for every call that does not say otherwise: :class:`~orbit_net.client.CallOptions`. A call that
-    fails raises :class:`~orbit_net.errors.RpcError`. What a signal raises in a thread that waits, as Ctrl-C does,
-    leaves the method at once; the call is cancelled, and the server is told.
+    ``options`` (:class:`~orbit_net.client.CallOptions`) are the defaults for every call. A failed call raises
+    :class:`~orbit_net.errors.RpcError`. An exception from a signal handler, such as KeyboardInterrupt, propagates
+    immediately and cancels the call.
     """
 
     def __init__(self, channel: Channel, **options: Unpack[CallOptions]) -> None:
         if not isinstance(channel, Channel):
             raise invalid_argument("channel", channel, "a Channel of orbit_net.sync")
         self.channel = channel
-        self._calls = BlockingStub(cast("AsyncChannel", _Line(channel)), **options)
+        self._calls = BlockingStub(cast("AsyncChannel", _ChannelProxy(channel)), **options)
 
     def with_options(self, **options: Unpack[CallOptions]) -> Self:
         """Return the stub with other options, for some calls or for one.
@@ -75,12 +75,12 @@ class Stub:
     ) -> Reply:
         thread, _ = self.channel.at_home()
 
-        async def ask() -> tuple[AsyncStream[Any, Reply], Reply]:
+        async def run_call() -> tuple[AsyncStream[Any, Reply], Reply]:
             kind = request_type or type(request)
             call = self._calls.make(path, Cardinality.UNARY_UNARY, kind, reply_type, options)
             return call, await reply_to(call, request)
 
-        return _reply(*thread.run(ask))
+        return _reply(*thread.run(run_call))
 
     def _unary_stream(
         self,
@@ -105,19 +105,21 @@ class Stub:
         reply_type: type[Reply],
         **options: Unpack[CallOptions],
     ) -> Reply:
-        """Run ``requests`` here, in the caller's thread, where its database connections and the like are."""
+        """Iterate ``requests`` in the caller's thread, which has its thread-local state, such as database
+        connections.
+        """
         check_requests(requests, request_type, (Iterable,))
         thread, _ = self.channel.at_home()
         queue = RequestQueue[Request](thread)
 
-        async def tell() -> tuple[AsyncStream[Request, Reply], Reply]:
+        async def run_call() -> tuple[AsyncStream[Request, Reply], Reply]:
             try:
                 call = self._calls.make(path, Cardinality.STREAM_UNARY, request_type, reply_type, options)
                 return call, await call.reply_to(queue)
             finally:
-                await queue.aclose()  # or this thread would wait for room in vain
+                await queue.aclose()  # unblocks the producer if the queue is full
 
-        operation = Operation(tell, (), thread.threads)
+        operation = Operation(run_call, (), thread.threads)
         try:
             thread.begin(operation)
             queue.feed(requests)
@@ -155,7 +157,7 @@ class Stub:
         requests: Iterable[Request] | None = None,
         **options: Unpack[CallOptions],
     ) -> ClientStream[Request, Reply] | ResponseStream[Reply]:
-        """Run ``requests`` in a thread of their own, for this one receives the replies."""
+        """Iterate ``requests`` in a new thread, since the caller's thread receives the responses."""
 
         def make() -> AsyncStream[Request, Reply]:
             return self._calls.make(path, Cardinality.STREAM_STREAM, request_type, reply_type, options)
@@ -177,7 +179,7 @@ class Stub:
         make: Callable[[], AsyncStream[Request, Reply]],
         begin: Callable[[AsyncStream[Request, Reply]], Awaitable[object]] | None = None,
     ) -> Stream:
-        """Make a call that outlives this method, await ``begin(call)``, and return it as a ``kind`` of stream."""
+        """Start a call that outlives this method, await ``begin(call)``, and wrap it in the stream class ``kind``."""
         thread, _ = self.channel.at_home()
         calls: list[AsyncStream[Request, Reply]] = []
 
@@ -194,14 +196,14 @@ class Stub:
             thread.run(open_call)
             return kind(thread, calls[0], self.channel)
         except BaseException:
-            # Whatever a signal has come between, the loop does this last, when it has made the call or never will.
+            # Wherever a signal interrupted, the loop runs this after it has created the call or cancelled that.
             with suppress(ConfigurationError):
                 thread.call_soon(close)
             raise
 
 
 class BlockingStub(AsyncStub):
-    """Makes the calls, in the loop, where the time of a call begins to run."""
+    """Creates the async calls. Runs on the loop, whose clock their deadlines use."""
 
     def make(
         self,
@@ -214,8 +216,8 @@ class BlockingStub(AsyncStub):
         return self._call(path, cardinality, request_type, reply_type, options)
 
 
-class _Line:
-    """Stands for the asynchronous channel, which is another one in a process that was forked."""
+class _ChannelProxy:
+    """A proxy for the async channel, which is replaced in a forked process."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel

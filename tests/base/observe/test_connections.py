@@ -92,7 +92,7 @@ async def test_a_server_that_turns_clients_away(site):
                 async with await anyio.connect_tcp(host, int(port)):
                     await until(lambda: witness.of(ConnectionRefused))
         [refused] = witness.of(ConnectionRefused)
-        assert (refused.side, refused.reason) == ("server", "there are 1 connections already")
+        assert (refused.side, refused.reason) == ("server", "the limit of 1 connections is reached")
         tls = site.for_server()
         async with Server([Echo()], codec=RawCodec(), tls=tls) as server:
             ours, theirs = memory_pair()

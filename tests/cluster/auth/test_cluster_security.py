@@ -235,7 +235,7 @@ async def test_a_server_that_strangers_reach_says_what_is_open_to_them(address, 
         [target] = await server.listen(address)
     texts = [record.getMessage() for record in caplog.records]
     expected = (
-        f"everybody who reaches {target} can speak for a node of the cluster: they may say it back. "
-        "Say who may with ClusterSecurity"
+        f"unauthenticated cluster services on {target}: any peer can act as a node (they may say it back). "
+        "Configure ClusterSecurity"
     )
     assert texts == ([expected] if warned else [])

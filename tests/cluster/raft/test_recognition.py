@@ -307,7 +307,7 @@ async def test_a_transport_of_its_own_may_have_the_same(caplog):
             await tasks.start(serve)
             await consensus.wait_leader(HANG)
             tasks.cancel_scope.cancel()
-    assert "everybody who reaches" not in caplog.text
+    assert "unauthenticated cluster services" not in caplog.text
 
 
 @pytest.mark.parametrize("security", [None, ClusterSecurity(secret=SECRET)])

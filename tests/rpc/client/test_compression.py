@@ -169,7 +169,7 @@ async def test_a_handler_chooses():
 
         async def chat(self, stream):
             await stream.send_initial_metadata()
-            with pytest.raises(LocalProtocolError, match="until the headers are sent"):
+            with pytest.raises(LocalProtocolError, match="headers were already sent"):
                 stream.set_compression("gzip")
             errors.append("late")
 

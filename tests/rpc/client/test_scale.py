@@ -152,11 +152,11 @@ async def test_calls_that_are_cancelled_at_random():
                 tasks.cancel_scope.cancel()
 
         await share(RANDOM, call, 32)
-        await until(lambda: server._workers.busy == 0)
+        await until(lambda: server._handler_pool.busy == 0)
         assert await stub.unary(b"y00") == b"y00"
         ours, _ = await one_connection(server, channel)
         assert ours.wire.window.size == ours.wire.window.available + ours.wire.window.owed - ours.wire.window.lent
-        workers = len(server._workers._idle)
+        workers = len(server._handler_pool._idle)
         await turns(10)
         assert len(anyio.get_running_tasks()) <= idle_tasks + workers + 10  # the connection's, each side
         assert len(channel.timers._heap) < 200

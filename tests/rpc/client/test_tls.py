@@ -450,7 +450,7 @@ async def test_a_slow_handshake(site, caplog):
                     await ours.send(b"\x16\x03\x01")
                     with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
                         await ours.receive()
-    assert "failed: it was not done within 0.2 s" in caplog.text
+    assert "timed out after 0.2 s" in caplog.text
 
 
 async def test_a_handshake_does_not_hold_up_the_next(site):

@@ -35,9 +35,9 @@ def test_counting():
     """Each address has its share, all together the total, and who leaves makes room."""
     admission = Admission(ConnectionLimits(total=4, per_peer=2))
     assert [admission.enter("a"), admission.enter("a"), admission.enter("b")] == [None, None, None]
-    assert admission.enter("a") == "there are 2 connections from a already"
+    assert admission.enter("a") == "the limit of 2 connections from a is reached"
     assert admission.enter(None) is None
-    assert admission.enter("c") == "there are 4 connections already"
+    assert admission.enter("c") == "the limit of 4 connections is reached"
     admission.leave("a")
     assert repr(admission) == "<Admission 3 open from 2 addresses, 0 refused>"
     assert admission.enter("a") is None
@@ -71,7 +71,7 @@ async def test_one_too_many_is_closed_at_once(caplog):
             await until(lambda: not connections_of(server))
             async with Channel(target, codec=RawCodec()) as channel:
                 assert await EchoStub(channel).unary(b"z") == b"z"
-    assert "1 connections were refused: there are 2 connections from 127.0.0.1 already" in caplog.text
+    assert "rejected 1 connections: the limit of 2 connections from 127.0.0.1 is reached" in caplog.text
     assert caplog.text.count("refused") <= 2  # a slow machine may need more than a second
 
 

@@ -137,13 +137,13 @@ async def test_a_call_that_comes_while_the_server_drains():
     service = Endless()
     site = ChannelFor([GrpcHealthService(registry)])
     async with site as channel:
-        site.server._context.departure.begin()
+        site.server._context.drain.start()
         stub = HealthStub(channel)
         assert (await stub.check(v1.HealthCheckRequest())).status == NOT_SERVING
         assert {each.status for each in (await stub.list(v1.HealthListRequest())).statuses.values()} == {NOT_SERVING}
         assert [each.status async for each in stub.watch(v1.HealthCheckRequest())] == [NOT_SERVING]
     site = ChannelFor([service], RawCodec())
     async with site as channel, EchoStub(channel).chat() as call:
-        site.server._context.departure.begin()
+        site.server._context.drain.start()
         await call.send_message(b"x")
         await until(lambda: service.heard == [True, True])

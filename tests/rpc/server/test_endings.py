@@ -427,7 +427,9 @@ async def test_reports_of_load(ending, caplog):
             await stub.unary(b"0 hold", metadata={"x-late": "1"})
         assert raised.value.status is Status.DEADLINE_EXCEEDED
         assert await stub.unary(b"x") == b"x"
-    assert [record.getMessage() for record in caplog.records] == ["the load of /test.Echo/Unary cannot be reported"] * 4
+    assert [record.getMessage() for record in caplog.records] == [
+        "failed to build the load report for /test.Echo/Unary"
+    ] * 4
 
 
 @pytest.mark.parametrize("early", ["break", "cancel", "deadline"])
@@ -526,7 +528,7 @@ async def test_a_handler_that_fails_after_it_was_cancelled(wrapped, caplog):
         assert await stub.unary(b"x") == await other.unary(b"x") == b"x"
     [record] = caplog.records
     assert record.exc_info
-    assert record.getMessage() == "the handler of /test.Echo/Unary failed after the end of its call"
+    assert record.getMessage() == "the handler of /test.Echo/Unary failed after its call had ended"
 
 
 class Exit(SystemExit):

@@ -172,7 +172,7 @@ async def test_leaving_the_server():
 
                 await knife(block, arm=arm)
                 assert ended == [1]
-                assert server._workers.busy == 0
+                assert server._handler_pool.busy == 0
             tasks.cancel_scope.cancel()
 
     await at_every_checkpoint(one)

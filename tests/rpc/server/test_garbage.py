@@ -174,7 +174,7 @@ async def test_nothing_stays_of_a_call(kind, how):
                 for _ in range(CALLS // ROUNDS):
                     await end_by(how, stub, kind, service)
                 await assert_no_leaks(server, channel)
-                await until(lambda: not server._workers.busy)
+                await until(lambda: not server._handler_pool.busy)
                 counts.append(census())
             alive = codec.alive
             grown = counts[-1] - counts[0]
@@ -215,11 +215,11 @@ async def test_a_reply_that_waits_is_held_once(kind):
                     call = stub.chat()
                 opened.append(call)
                 await call.send_message(b"1", end=True)
-            await until(lambda: server._workers.busy == calls)
+            await until(lambda: server._handler_pool.busy == calls)
             [connection] = server._connections
             await until(lambda: connection.wire.outbox.data_size > calls * size - 100_000)
             await turns(20)
             assert not [seen() for seen in codec.seen if seen() is not None and len(seen().data) == size]
             for call in opened:
                 await call.cancel()
-            await until(lambda: not server._workers.busy)
+            await until(lambda: not server._handler_pool.busy)

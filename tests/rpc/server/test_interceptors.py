@@ -261,7 +261,7 @@ async def test_a_deadline_set_by_an_interceptor():
     async def setting(call, proceed):
         call.deadline = Deadline.from_timeout(0.05 if call.metadata.get("x-hurry") else 500)
         seen.append(round(call.deadline.time_remaining()))
-        assert inherited_deadline.get() == call._until
+        assert inherited_deadline.get() == call._deadline
         await proceed(call)
 
     class Waiting(Echo):
@@ -295,7 +295,7 @@ async def test_a_drain_waits_for_the_interceptors():
     async with in_memory(server_interceptors=[slow]) as (server, _, stub):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(stub.unary, b"x")
-            await until(lambda: server._workers.busy)
+            await until(lambda: server._handler_pool.busy)
             tasks.start_soon(server.drain)
             go.set()
         assert done == ["/test.Echo/Unary"]

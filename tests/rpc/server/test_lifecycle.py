@@ -64,7 +64,7 @@ def test_services_are_checked():
     """Something that is no service, and two services with one path, are refused when the server is made."""
     with pytest.raises(ConfigurationError, match="it has no __mapping__"):
         Server([object()])
-    with pytest.raises(ConfigurationError, match=r"two services answer /test.Echo/Unary"):
+    with pytest.raises(ConfigurationError, match=r"two services .* /test.Echo/Unary"):
         Server([Echo(), Echo()])
     Server([])
 
@@ -313,7 +313,7 @@ async def test_accept_errors_are_survived(caplog, monkeypatch):
     from support.memory import memory_pair
 
     module = importlib.import_module("orbit_net._rpc.server.server")
-    monkeypatch.setattr("orbit_net._rpc.server.acceptor._PAUSE", 0.01)
+    monkeypatch.setattr("orbit_net._rpc.server.acceptor._BACKOFF", 0.01)
     ours, theirs = memory_pair()
 
     async def connector():

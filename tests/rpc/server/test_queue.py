@@ -97,9 +97,9 @@ async def test_handlers_that_wait_to_send_end_with_their_calls():
         await until(lambda: service.begun == 50)
         await turns(50)
         await peer.send(*[peer.reset(2 * number + 1, 8) for number in range(10, 50)])
-        await until(lambda: server._workers.busy <= 10)
+        await until(lambda: server._handler_pool.busy <= 10)
         await peer.stream.aclose()
-        await until(lambda: server._workers.busy == 0)
+        await until(lambda: server._handler_pool.busy == 0)
 
 
 async def test_a_reader_that_stalls_makes_room_for_the_others():
@@ -125,7 +125,7 @@ async def test_a_peer_that_reads_nothing_at_all():
         [connection] = connections_of(server)
         await until(lambda: connection.error is not None)
         assert str(connection.error) == "the peer read nothing for 0.1 s"
-        await until(lambda: server._workers.busy == 0)
+        await until(lambda: server._handler_pool.busy == 0)
 
 
 @pytest.mark.slow

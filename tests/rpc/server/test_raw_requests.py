@@ -181,7 +181,7 @@ async def test_rapid_reset_ends_the_connection():
         frames = await peer.until_closed()
         [goaway] = [frame for frame in frames if isinstance(frame, GoAwayFrame)]
         assert goaway.error_code == 11
-        await until(lambda: server._workers.busy == 0)
+        await until(lambda: server._handler_pool.busy == 0)
 
 
 @pytest.mark.parametrize(

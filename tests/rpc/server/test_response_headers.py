@@ -131,13 +131,13 @@ async def test_late_choices_fail_always_and_say_what_to_do(sent_before):
 
     await play("first-reply")
     assert len(said) == 1  # the compression, after the metadata
-    for setting, when in (("first-request", "first asked for a request"), ("at-once", "was called")):
+    for setting, when in (("first-request", "first read a request"), ("at-once", "was called")):
         said.clear()
         assert "x-late" not in await play(setting)
         assert len(said) == 2
         for text in said:
             assert when in text
-            assert "choose before that, or serve with ServerSettings(response_headers='first-reply')" in text
+            assert "ServerSettings(response_headers='first-reply')" in text
 
 
 @pytest.mark.parametrize("setting", SETTINGS)

@@ -119,7 +119,7 @@ def test_one_that_is_killed_is_replaced(anyio_backend):
         anyio.run(main, backend=anyio_backend)
         status, output, log = ended(process)
         assert (status, output) == (0, "end")
-        assert "was ended by SIGKILL; another one begins" in log
+        assert "SIGKILL; restarting" in log
 
 
 @pytest.mark.slow
@@ -177,7 +177,7 @@ def test_a_second_signal_ends_at_once(anyio_backend):
 
 
 def _until_drains(process):
-    return next((True for line in process.stderr if "drain for at most 30 s" in line), False)
+    return next((True for line in process.stderr if "workers for up to 30 s" in line), False)
 
 
 @pytest.mark.slow
@@ -233,7 +233,7 @@ def test_a_successor_that_cannot_serve(anyio_backend, tmp_path):
 
 
 def _until_refused(process):
-    said = "ended with 1 (RuntimeError: no database); the workers stay as they are"
+    said = "status 1 (RuntimeError: no database); keeping the current workers"
     return next((True for line in process.stderr if said in line), False)
 
 
@@ -244,7 +244,7 @@ def test_it_gives_up(tmp_path):
         assert target == ""
         status, _, log = ended(process)
         assert status == 1
-        assert "ended with 1 (RuntimeError: no database), soon after its begin, as 2 before it" in log
+        assert "status 1 (RuntimeError: no database) soon after starting, as did 2 before it" in log
 
 
 @pytest.mark.stress
@@ -316,7 +316,7 @@ def test_in_another_thread(anyio_backend):
     caught = []
 
     def run():
-        with pytest.raises(ConfigurationError, match="main thread only") as error:
+        with pytest.raises(ConfigurationError, match="main thread") as error:
             anyio.run(serve_workers, worker_program.make_server, "127.0.0.1:0", backend=anyio_backend)
         caught.append(error)
 

@@ -49,5 +49,5 @@ def test_a_codec_of_the_server():
 
 def test_a_codec_that_makes_no_bytes():
     """The error names what it made."""
-    with pytest.raises(EncodeError, match="the codec made str of status details, not bytes"):
+    with pytest.raises(EncodeError, match="str, not bytes"):
         StatusDetailsEncoder(Fixed("text")).encode(Status.ABORTED, None, ["x"])

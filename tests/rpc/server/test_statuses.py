@@ -198,7 +198,7 @@ async def test_a_handler_that_sends_nothing(kind, caplog):
         with pytest.raises(RpcError) as raised:
             await (stub.unary(b"x") if kind == "unary" else stub.sum([b"x"]))
         assert raised.value.status is Status.UNKNOWN
-        assert "without sending its one message" in caplog.text
+        assert "without sending a response" in caplog.text
         assert [m async for m in stub.count(b"1")] == []  # no message is fine for a stream
 
 
@@ -231,11 +231,11 @@ async def test_misuse_of_a_server_stream():
     async with in_memory(Careless()) as (_, _, stub):
         assert await stub.unary(b"x") == b"answer"
     assert mistakes == [
-        "/test.Echo/Unary must answer with one message before it ends with OK",
+        "/test.Echo/Unary must send one message before it ends with OK",
         "the initial metadata was already sent",
-        "/test.Echo/Unary answers with one message, and it was already sent",
-        "the call was already answered",
-        "the call was already answered",
+        "/test.Echo/Unary has a unary response, and its message was already sent",
+        "cannot send a message: the call has already ended",
+        "cannot send trailers: the call has already ended",
         "the initial metadata was already sent",
     ]
 
@@ -378,7 +378,7 @@ async def test_a_cancellation_that_nobody_asked_for(caplog, anyio_backend):
             assert (raised.value.status, raised.value.message) == (Status.UNKNOWN, HIDDEN)
             assert await stub.unary(b"x") == b"x"
         assert channel.subchannel._connector.connects == 1
-        assert "foreign cancellation" in caplog.text
+        assert "a cancellation that was not its own" in caplog.text
         await assert_no_leaks(server, channel)
 
 
@@ -396,4 +396,4 @@ async def test_a_stream_that_is_returned(caplog):
         async with in_memory(service) as (_, _, stub):
             with pytest.raises(RpcError, match=HIDDEN):
                 assert [reply async for reply in stub.count(b"x")] == []
-        assert "answers with a stream: its method has to 'yield' each reply" in caplog.text
+        assert "'yield'" in caplog.text

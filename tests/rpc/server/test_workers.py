@@ -65,7 +65,7 @@ async def test_a_worker_is_reused(workers):
         workers.submit(job)
         await until(lambda job=job: job.closed)
     assert len({job.task for job in jobs}) == 1
-    assert repr(workers) == "<Workers 0 busy, 1 idle>"
+    assert repr(workers) == "<HandlerPool 0 busy, 1 idle>"
 
 
 async def test_many_jobs_at_once(workers):
@@ -79,7 +79,7 @@ async def test_many_jobs_at_once(workers):
     gate.set()
     await until(lambda: all(job.closed for job in jobs))
     await turns(3)
-    assert repr(workers) == f"<Workers 0 busy, {_MAX_IDLE} idle>"
+    assert repr(workers) == f"<HandlerPool 0 busy, {_MAX_IDLE} idle>"
 
 
 async def test_a_cancelled_worker_retires(workers):
@@ -89,7 +89,7 @@ async def test_a_cancelled_worker_retires(workers):
     await until(lambda: first.begun)
     first.scope.cancel()
     await until(lambda: first.closed)
-    assert repr(workers) == "<Workers 0 busy, 0 idle>"
+    assert repr(workers) == "<HandlerPool 0 busy, 0 idle>"
     workers.submit(second)
     await until(lambda: second.closed)
     assert second.task is not first.task
@@ -149,7 +149,7 @@ async def test_contexts_are_isolated():
     async with in_memory(Contextual()) as (server, _, stub):
         for number in range(5):
             assert await stub.unary(b"%d" % number) == b"unset"
-        assert len(server._workers._idle) == 1
+        assert len(server._handler_pool._idle) == 1
 
 
 async def test_contexts_of_handlers_that_alternate():
@@ -190,7 +190,7 @@ async def test_current_call():
             call = current_call()
             seen.append((call.method, call.metadata["x-key"], call.deadline is None, call.user_agent[:21]))
 
-    with pytest.raises(LocalProtocolError, match="no call is being handled"):
+    with pytest.raises(LocalProtocolError, match="outside a handler"):
         current_call()
     async with in_memory(Looking()) as (server, channel, stub):
         async with stub.chat(metadata={"x-key": "1"}) as call:

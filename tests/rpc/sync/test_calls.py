@@ -107,7 +107,7 @@ def test_what_comes_with_a_reply(stub):
     assert call.peer.address
     assert call.initial_metadata == {}
     assert sync.with_call(stub.sum, [b"1"])[1].trailing_metadata == {}
-    with pytest.raises(ConfigurationError, match="has made no call that has one reply"):
+    with pytest.raises(ConfigurationError, match="unary response"):
         sync.with_call(stub.count, b"metadata")
 
 
@@ -288,7 +288,7 @@ def test_closing_a_channel(stub, told):
         with pytest.raises(RpcError) as raised:
             waiting.result(HANG)
     assert raised.value.status is Status.UNAVAILABLE
-    with pytest.raises(ConfigurationError, match="the channel is closed; make a new one"):
+    with pytest.raises(ConfigurationError, match="the channel is closed"):
         stub.unary(b"x")
     stub.channel.close()
     never = sync.Channel("127.0.0.1:1")

@@ -284,7 +284,7 @@ def test_what_is_no_metadata(metadata):
     ("services", "text"),
     [
         (Echo(), "services is <support.echo.Echo.*; it must be a list of services"),
-        ([Echo], r"<class 'support.echo.Echo'> is a class; a service is an object: Echo\(\)"),
+        ([Echo], r"<class 'support.echo.Echo'> is a class; .* Echo\(\)"),
         (Echo, "services is <class 'support.echo.Echo'>; it must be a list of services"),
         (None, "services is None; it must be a list of services"),
         (5, "services is 5; it must be a list of services"),
@@ -299,7 +299,7 @@ def test_the_services_of_a_server(services, text):
 
 @pytest.mark.anyio
 async def test_listening_on_a_server_that_has_ended():
-    """After its block, after a drain and after a close a server listens no more, and says so."""
+    """After its block, after a drain and after a close a server closed or draining, and says so."""
     ended = Server([Echo()], codec=RawCodec())
     with pytest.raises(ConfigurationError, match="use it inside 'async with"):
         await ended.listen("127.0.0.1:0")
@@ -309,9 +309,9 @@ async def test_listening_on_a_server_that_has_ended():
         await drained.drain(timedelta(seconds=1))
         closed.close()
         for server in (ended, drained, closed):
-            with pytest.raises(ConfigurationError, match="listens no more"):
+            with pytest.raises(ConfigurationError, match="closed or draining"):
                 await server.listen("127.0.0.1:0")
-            with pytest.raises(ConfigurationError, match="listens no more"):
+            with pytest.raises(ConfigurationError, match="closed or draining"):
                 await server.serve("127.0.0.1:0")
     with pytest.raises(ConfigurationError, match=r"^grace is 'x'; it must be at least 0 seconds"):
         await drained.drain("x")
@@ -323,7 +323,7 @@ def test_signals_reach_the_main_thread_only(anyio_backend):
 
     async def serve():
         async with Server([Echo()]) as server:
-            with pytest.raises(ConfigurationError, match=r"in the thread 'side'; signals reach the main thread only"):
+            with pytest.raises(ConfigurationError, match=r"'side'.* main thread"):
                 await stop_on_signals(server, signals=(signal.SIGUSR1,))
             caught.append(True)
 
