@@ -1,4 +1,4 @@
-"""How long to wait before the next connection attempt (gRPC *connection-backoff*)."""
+"""Exponential backoff between connection attempts (gRPC *connection-backoff*)."""
 
 from __future__ import annotations
 
@@ -23,14 +23,17 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class BackoffPolicy:
-    """``initial`` seconds after the first failure, times ``multiplier`` after each further one, at most ``maximum``.
+    """Exponential backoff between connection attempts, with gRPC's defaults.
 
-    Either may be a :class:`~datetime.timedelta`. Each delay is varied by ± ``jitter`` (a fraction), so that many
-    clients do not come back at once. The defaults are those of the gRPC document; delays count from the start of the
-    failed attempt.
+    Durations are seconds or :class:`~datetime.timedelta`. A delay counts from the start of the failed attempt.
 
-    ``on_demand``: a call cuts the delay short once so many seconds of it are over, and goes by the attempt that
-    follows. None, as in gRPC, refuses calls for as long as the delay takes, unless they wait for a connection.
+    Args:
+        initial: The delay after the first failure.
+        multiplier: The factor applied after each further failure.
+        jitter: The fraction by which each delay is randomly increased or decreased.
+        maximum: The longest delay, before jitter.
+        on_demand: Once this much of a delay has elapsed, a new call triggers the next attempt and waits for it. With
+            None, as in gRPC, calls fail during the whole delay unless they are wait-for-ready.
     """
 
     initial: Seconds = seconds(1.0)
@@ -51,6 +54,6 @@ class BackoffPolicy:
 
     def delay(self, failures: int, random: Random) -> float:
         """Return the seconds to wait after ``failures`` (>= 1) failed attempts in a row."""
-        # Beyond 64 doublings every sensible policy is at its maximum, and the power would overflow.
+        # Cap the exponent to avoid overflow; any practical policy has reached its maximum by then.
         base = min(self.initial * self.multiplier ** min(failures - 1, 64), self.maximum)
         return base * random.uniform(1 - self.jitter, 1 + self.jitter)

@@ -597,10 +597,11 @@ def _unpack(error: RpcError) -> Sequence[Any]:
 
 
 class RequestSender:
-    """Runs in a task of the channel, so that it outlives no channel and is bound to no cancel scope of the caller.
+    """Sends the messages of a request iterator.
 
-    Its one cancel scope is entered before the iterator is begun and left after that is closed, because a generator may
-    hold scopes of its own where it yields: one of ours that is entered then and left later would be left too early.
+    It runs in a task of the channel, so it cannot outlive the channel and is outside the caller's cancel scopes. Its
+    own cancel scope encloses the iterator's whole lifetime: a generator may yield inside scopes of its own, and scopes
+    must nest.
     """
 
     def __init__(self, stream: ClientStream[Any, Any], messages: Iterable[Any] | AsyncIterable[Any]) -> None:
@@ -610,14 +611,14 @@ class RequestSender:
         self._scope = anyio.CancelScope()
         self._done = anyio.Event()
         self._stopped = False
-        self._in_anext = False  # the iterator for its next message
+        self._in_anext = False
         self._count = 0
 
     async def run(self) -> None:
-        """Send everything and the end, then close the iterator, here, where it ran.
+        """Send all messages, end the request, and close the iterator in this same task.
 
-        A failing iterable ends the call with its error, whatever that is. Stops when the server has answered: nobody
-        wants the rest. Raises only a KeyboardInterrupt or SystemExit that came when the call was over already.
+        Stops early if the server ends the call. Any exception from the iterable aborts the call. Only KeyboardInterrupt
+        and SystemExit propagate, and only if the call has already ended.
         """
         try:
             with self._scope:
@@ -626,7 +627,7 @@ class RequestSender:
         except BaseException as error:
             if isinstance(error, anyio.get_cancelled_exc_class()) and is_cancelled():
                 raise
-            # Where somebody waits for the call, KeyboardInterrupt and SystemExit reach the program there.
+            # If the call is still open, its receiver gets the exception, even KeyboardInterrupt or SystemExit.
             if not self._stream.fail_by(_for_the_receiver(error)):
                 reraise_fatal(error)
         finally:
@@ -644,7 +645,6 @@ class RequestSender:
             iterator = iter(messages)
             try:
                 for message in iterator:
-                    # The call is over: what the iterator has yet to give would be made for nobody.
                     if not await self._send_one(message):
                         return
                 await self._end()
@@ -671,43 +671,41 @@ class RequestSender:
     async def _send_one(self, message: Any) -> bool:
         self._count += 1
         if not self._count % _BURST:
-            # A list of a million messages never waits where the server's window is large: the task that receives would
-            # get its first turn at the end.
+            # With a large send window the loop never blocks, and would starve the receiving task.
             await anyio.lowlevel.checkpoint()
         return not (self._stopped or self._stream.answered) and await self._sent(self._stream.send_message(message))
 
     async def _sent(self, sending: Awaitable[None]) -> bool:
-        """Whether it was sent; if the call has failed, the receiving side reports it."""
+        """Return whether ``sending`` succeeded. A failure is left for the receiving side to raise."""
         try:
             await sending
         except RpcError as error:
-            self._stream.fail_by(error)  # it may be a hook's, of which the receiving side knows nothing
+            self._stream.fail_by(error)  # it may come from a hook, which the receiver would not see otherwise
             return False
         return True
 
     async def _close(self, close: Callable[[], Awaitable[None] | None] | None) -> None:
-        """Close a generator now, and not when it is collected. What it raises comes too late to count."""
+        """Close a generator now instead of at garbage collection. Its exceptions are only logged."""
         if close is None:
             return
         scope = self._scope
-        # The channel may be cancelling its tasks: the clean-up of the generator, which may have awaits of its own, is
-        # to run all the same, for a bounded time.
+        # The channel may be cancelling its tasks. Let the generator's cleanup run anyway, for a bounded time.
         scope.shield = True
         scope.deadline = min(scope.deadline, anyio.current_time() + _GRACE)
         try:
             closing = close()
             if closing is not None:
                 await closing
-        except BaseException as error:  # noqa: BLE001 - there is nobody left to be told
+        except BaseException as error:  # noqa: BLE001 - the call has ended, so no caller can receive it
             reraise_fatal(error)
             if not is_silent(error):
-                _log.error("the request iterator of %s failed when it was closed", self._stream.method, exc_info=True)
+                _log.error("failed to close the request iterator of %s", self._stream.method, exc_info=True)
 
     def stop(self) -> None:
-        """Stop sending: the call is being closed.
+        """Stop sending because the call is being closed.
 
-        An iterator that is waited for is cancelled. One that has yielded is closed as soon as what it gave has failed,
-        which the end of the call sees to, unless a hook of the user's keeps it.
+        An iterator that is being awaited is cancelled. Otherwise it is closed once the pending send fails, or after the
+        grace period if a hook blocks that send.
         """
         if not self._stopped:
             self._stopped = True
@@ -721,19 +719,15 @@ class RequestSender:
             self._scope.deadline = anyio.current_time() + _GRACE
 
     async def finish(self) -> None:
-        """Wait until the iterator of a call that was closed is closed too, but no longer than a moment.
-
-        Not to be cancelled.
-        """
-        # Shielded: this is called where the call is left, often because its task was cancelled, and what is left to be
-        # done there is the closing of a generator.
+        """Wait for the iterator to be closed, for at most the grace period. Shielded from cancellation."""
+        # The call is often exited because its task was cancelled, and the generator must still be closed.
         if not self._done.is_set():
             with anyio.CancelScope(shield=True), anyio.move_on_after(_GRACE):
                 await self._done.wait()
 
 
 def _for_the_receiver(error: BaseException) -> BaseException:
-    """Return what may be raised in another task: no cancellation and no GeneratorExit, which would mean that one."""
+    """Wrap a cancellation or GeneratorExit, which the receiving task would mistake for its own."""
     if not isinstance(error, (GeneratorExit, anyio.get_cancelled_exc_class())):
         return error
     kind = "GeneratorExit" if isinstance(error, GeneratorExit) else "foreign cancellation"

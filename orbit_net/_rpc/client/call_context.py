@@ -1,4 +1,4 @@
-"""What a call needs of its channel, and what the library's own calls need instead."""
+"""The channel state that calls depend on."""
 
 from __future__ import annotations
 
@@ -23,13 +23,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallContext:
-    """What all calls of a channel share: a call is made of this, and knows nothing of the channel.
+    """The state that all calls of a channel share. Calls never refer to the channel itself.
 
-    ``transport`` gives streams and ``methods`` the headers and limits of each method; ``codec`` turns messages into
-    bytes; ``chain`` is what stands before the headers, None without interceptors; ``events`` shows calls to those who
-    listen in grpclib's way. ``timers`` hold deadlines, ``retries`` the tokens and delays of retries. ``spawn`` runs a
-    task for as long as the channel lives. ``secure`` says whether what is sent is encrypted (TLS). ``target`` is what
-    observers are told that the calls go to, None where they are told nothing.
+    Attributes:
+        transport: Provides streams.
+        methods: The headers and limits of each method.
+        chain: The composed interceptors; None without any.
+        events: Dispatches to grpclib listeners.
+        retries: The retry throttle, replay budget and backoff timers.
+        spawn: Runs a task in the channel's task group.
+        secure: Whether the channel uses TLS.
+        target: The target reported to observers; None if the calls are not observed.
     """
 
     transport: ClientTransport
@@ -45,10 +49,9 @@ class CallContext:
     target: str | None
 
     def aside(self, transport: ClientTransport) -> CallContext:
-        """Return the context of the library's own calls on ``transport``, a single connection of the channel.
+        """Return a context for internal calls, such as health checks, on the subchannel ``transport``.
 
-        They carry protobuf whatever the user's codec is, and neither interceptors nor listeners nor observers nor the
-        service config see them: a question about the health of a server is none of the user's calls.
+        They always use protobuf, and bypass interceptors, listeners, observers and the service config.
         """
         codec = Codec()
         content_type = content_type_of(codec)

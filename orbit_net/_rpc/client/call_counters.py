@@ -1,4 +1,4 @@
-"""How many calls a channel has made, and what became of them: the one count that pools, channelz and users read."""
+"""Counters of started, succeeded and failed calls, shared by connection pools and channelz."""
 
 from __future__ import annotations
 
@@ -13,27 +13,29 @@ if TYPE_CHECKING:
 
 
 class Watcher(Protocol):
-    """Who wants to know of a call's beginning and end: a pool."""
+    """A listener for the start and end of one call, such as a connection pool."""
 
     def begun(self) -> Failure | None:
-        """The call begins, unless this returns why it must not."""
+        """Handle the start of the call. Return a failure to reject it."""
 
     def ended(self, status: Status | None) -> None:
-        """The call is over, begun or not, with ``status``, or None when its caller left before there was one."""
+        """Handle the end of the call, even one that never started. None means the caller closed it early."""
 
 
 _ALPHA: Final = 0.1
-"""The weight of a new sample in the moving average: the last twenty or so calls make nine tenths of it."""
+"""Weight of a new sample in the latency EWMA: the last twenty or so calls make up 90 % of it."""
 
 
 @set_module("orbit_net.client")
 class CallStats:
-    """Calls that began, and how those of them that are over have ended; ``started_at`` is in seconds since the epoch.
+    """Counters of started, succeeded and failed calls.
 
-    A call is one call however often it is tried, also when it never reached a server. One whose caller left early has
-    ``failed``, and is among those that were ``left``, which are nobody's ``errors``. A call that a circuit breaker
-    refuses has not begun. ``last_used`` is in the seconds of whoever counts, and ``latency`` is the moving average of
-    those that he gives, 0 before the first.
+    A call counts once, however many attempts it has and even if it never reached a server. A call that a circuit
+    breaker rejects is not counted. Calls that their caller cancelled count as ``failed`` and as ``left``, but not as
+    ``errors``.
+
+    ``started_at`` is the start of the latest call, in seconds since the epoch. ``last_used`` is on the clock of the
+    counters' owner. ``latency`` is a moving average in seconds, 0 before the first sample.
     """
 
     __slots__ = ("_sampled", "failed", "last_used", "latency", "left", "started", "started_at", "succeeded")
@@ -50,22 +52,22 @@ class CallStats:
 
     @property
     def errors(self) -> int:
-        """The calls that failed though their callers were still there."""
+        """The number of failed calls, excluding those that their caller cancelled."""
         return self.failed - self.left
 
     def begun(self, now: float = 0.0) -> None:
-        """Count a call."""
+        """Count a started call."""
         self.started += 1
         self.started_at = time()
         self.last_used = now
 
     def ended(self, status: Status | None, now: float = 0.0, seconds: float | None = None) -> None:
-        """Count how a call has ended, None if its caller left early; take ``seconds`` into the average unless None."""
+        """Count an ended call. ``status`` is None if its caller closed it early; ``seconds`` is a latency sample."""
         if status is Status.OK:
             self.succeeded += 1
         else:
             self.failed += 1
-            # A user who closes a page is no failure of the server's.
+            # Cancellation by the caller is not a server error.
             self.left += status is None or status is Status.CANCELLED
         self.last_used = now
         if seconds is not None:
@@ -73,8 +75,8 @@ class CallStats:
             self._sampled = True
 
     def watch(self, watcher: Watcher | None) -> Watcher:
-        """Return what counts one call, and tells ``watcher`` what it is told."""
-        # That of a pool counts here itself.
+        """Return a watcher that counts one call here and forwards its events to ``watcher``."""
+        # A pool's watcher already updates these counters.
         return _Counted(self, watcher) if watcher is None or getattr(watcher, "tally", None) is not self else watcher
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""What observers are told of one call of a client."""
+"""Recording of client calls and their attempts for observers (metrics and traces)."""
 
 from __future__ import annotations
 
@@ -36,23 +36,23 @@ _log: Final = logging.getLogger("orbit_net.observe")
 
 _gate: Final = LogRateLimiter(OUTAGE)
 
-_OF_TRACES: Final = frozenset({b"grpc-trace-bin", b"grpc-tags-bin"})
-"""Names of the protocol's own that are for observers (gRFC A72)."""
+_TRACE_HEADERS: Final = frozenset({b"grpc-trace-bin", b"grpc-tags-bin"})
+"""Reserved ``grpc-`` headers that observers may set (gRFC A72)."""
 
 
 def sendable(fields: Iterable[Any]) -> list[Field]:
-    """Return those of ``fields`` that may stand in a request."""
+    """Return the ``fields`` that are valid request headers, and log the others."""
     good = []
     for field in fields:
         try:
             name, value = field
             fine = _may_be_added(name) and value.isascii() and value.decode().isprintable() and value.strip() == value
-        except (TypeError, ValueError, AttributeError):  # it is no pair of bytes
+        except (TypeError, ValueError, AttributeError):  # not a pair of bytes
             name, fine = field[0] if isinstance(field, tuple) and field else type(field), False
         if fine:
             good.append(field)
-        else:  # its value is not shown: it may be a password
-            refused(f"{shown(name, 80)} is no name, or has no value, that may be sent")
+        else:  # never log the value: it may be a secret
+            _log_dropped(f"{shown(name, 80)} has an invalid name or value")
     return good
 
 
@@ -60,7 +60,7 @@ def sendable(fields: Iterable[Any]) -> list[Field]:
 def _may_be_added(name: Any) -> bool:
     if type(name) is not bytes:
         return False
-    if name in _OF_TRACES:
+    if name in _TRACE_HEADERS:
         return True
     key = name.decode("latin-1")
     try:
@@ -70,34 +70,34 @@ def _may_be_added(name: Any) -> bool:
     return True
 
 
-def refused(reason: object) -> None:
-    """Tell the log, now and then, that what an observer has added was not sent."""
+def _log_dropped(reason: object) -> None:
+    """Log, rate-limited, that a header from an observer was dropped."""
     if _gate.count(monotonic()):
-        _log.error("a header field of an observer was left out: %s", reason)
+        _log.error("dropped a header added by an observer: %s", reason)
 
 
-_FEW: Final = 1_024
-"""Methods whose names observers may keep: only a program that makes up its paths, a proxy say, calls more."""
+_MAX_METHODS: Final = 1_024
+"""Limit on distinct method names that observers retain. Only generated paths, as in a proxy, exceed it."""
 _methods: Final[set[str]] = set()
-# To ask the enumeration for one takes as long as to call a function.
+# Hot path: looking a member up on its enum costs as much as a function call.
 _OK: Final = Status.OK
 _CANCELLED: Final = Status.CANCELLED
 _EXHAUSTED: Final = Status.RESOURCE_EXHAUSTED
-_DROPPED: Final[tuple[Status, str | None]] = _CANCELLED, "the call was dropped before its end"
+_DROPPED: Final[tuple[Status, str | None]] = _CANCELLED, "the call was garbage-collected before it ended"
 
 
 class CallRecorder:
-    """The record of a call, which its observers are given again at its end: at the latest when it is collected.
+    """The record of one call. Observers receive it at the start and at the end.
 
-    Only the call refers to it, so that one which nobody has any more has an end too: what the connection knows, the
-    report of an attempt, does not lead here.
+    Only the call refers to it; the attempt records that connections hold do not. So a call that is dropped without
+    being closed is reported when it is garbage-collected.
     """
 
     __slots__ = (
         "_began",
+        "_ended",
         "_followed",
         "_intercepted",
-        "_over",
         "added",
         "attempts",
         "delivered_at",
@@ -117,7 +117,7 @@ class CallRecorder:
     )
 
     def __init__(self, audience: Sequence[CallAudience], method: str, target: str, *, intercepted: bool) -> None:
-        """Ask those of ``audience`` who want to know more of the call, which begins now."""
+        """Notify ``audience`` that the call starts. Interested observers add themselves to ``observers``."""
         self.side: Side = "client"
         self.method = method
         self.target = target
@@ -126,15 +126,15 @@ class CallRecorder:
         self.observers: list[CallObserver] = []
         self.tells = False
         last = None
-        # As at the server: a function for both would be one more call for each call that is counted (test_cost.py).
+        # Duplicated in the server: sharing it would add a function call to every observed RPC (test_cost.py).
         for one in audience:
             try:
                 one.begin(self)
-            except BaseException as error:  # noqa: BLE001 - whatever an observer does, the call goes on
+            except BaseException as error:  # noqa: BLE001 - an observer must not break the call
                 last = fatal(one, error)
                 if last is not None:
                     break
-        self._over = not self.observers
+        self._ended = not self.observers
         if self.observers:
             self._intercepted = intercepted
             self._began = stopwatch.now()
@@ -142,27 +142,27 @@ class CallRecorder:
             self._followed = 0
             self.attempts: list[AttemptRecorder] = []
             self.ending = _DROPPED
-            """How the call has ended."""
+            """The final status and message."""
             self.delivered_at: float | None = None
-            """When the caller was told; None until then."""
+            """When the application received the status; None until then."""
         if last is not None:
-            self.end()  # the others are told what they know to have begun
+            self.end()  # the observers that saw the start also get an end
             raise last
 
     @property
     def registered(self) -> bool:
-        """Whether the method is one of the first that were called."""
-        if len(_methods) < _FEW:
+        """Whether the method is among the first 1,024 called, so that it may be used as a metric label."""
+        if len(_methods) < _MAX_METHODS:
             _methods.add(self.method)
         return self.method in _methods
 
     @property
     def peer(self) -> Peer | None:
-        """The other end of the last attempt."""
+        """The server of the latest attempt."""
         return self.attempts[-1].peer if self.attempts else None
 
     def emit_delay(self) -> None:
-        """Tell that the call waits for its first stream."""
+        """Notify observers that the call is waiting for its first stream."""
         for observer in self.observers:
             try:
                 observer.delayed()
@@ -170,7 +170,7 @@ class CallRecorder:
                 failed(observer, error)
 
     def emit_retry(self, delay: float, status: Status) -> None:
-        """Tell that another attempt follows one that has failed with ``status``."""
+        """Notify observers that an attempt failed with ``status`` and is retried after ``delay``."""
         for observer in self.observers:
             try:
                 observer.retried(delay, status)
@@ -189,10 +189,10 @@ class CallRecorder:
         *,
         more: bool,
     ) -> Stream:
-        """Open a stream for an attempt with a ``deadline``, with the header fields that observers add."""
+        """Open an attempt's stream with the headers that observers add, and start recording it."""
         attempt, added = None, self.added
         if self.observers:
-            # With the wait for a connection (gRFC A66), and without what interceptors wait for.
+            # Includes the wait for a connection (gRFC A66), but not the time spent in interceptors.
             began = stopwatch.now() if self.attempts or self._intercepted else self._began
             attempt = AttemptRecorder(self, connection.peer, began, deadline)
             if self.attempts:
@@ -213,9 +213,9 @@ class CallRecorder:
             except LocalProtocolError as error:
                 if not added:
                     raise
-                # They may be what is too much for the server; then the call goes without them.
+                # The added headers may have exceeded the server's limit: try without them.
                 stream = connection.open_stream(template, extra, early, max_message, more=more)
-                refused(error)
+                _log_dropped(error)
         except LocalProtocolError:
             if attempt is not None:
                 attempt.end(_EXHAUSTED)
@@ -227,7 +227,7 @@ class CallRecorder:
         attempts = self.attempts
         attempt.number = len(attempts) + 1
         attempt.previous = previous
-        # One that no server has seen counts for nobody, so its successor has its number (gRFC A6).
+        # A transparent retry has the same previous-attempts count as the attempt it replaces (gRFC A6).
         attempt.transparent = previous in [one.previous for one in attempts]
         failures = [one.ended for one in attempts if one.over and one.status is not _OK]
         if len(failures) > self._followed:
@@ -235,11 +235,11 @@ class CallRecorder:
             attempt.waited = attempt.began - max(failures)
 
     def note_end(self, outcome: Outcome) -> None:
-        """Take notice that the caller is told how the call has ended; he may let it go much later."""
+        """Record that the application received the status. It may close the call much later."""
         if self.observers:
             self.ending = outcome.status, outcome.message
             self.delivered_at = stopwatch.now()
-            if len(self.attempts) == 1:  # which has ended likewise, and need not find that out
+            if len(self.attempts) == 1:  # the only attempt ends like the call: skip parsing its status again
                 attempt = self.attempts[0]
                 attempt.ends = False
                 self.last = attempt
@@ -249,17 +249,17 @@ class CallRecorder:
         self.ending = status, message
 
     def add_bytes(self, meter: StreamMeter | None) -> None:
-        """Tell whoever counts the bytes of the call as well: what observers are told, and not another count."""
+        """Add the recorded byte counts to ``meter``, so that both report the same numbers."""
         if meter is not None and self.observers:
             for attempt in self.attempts:
                 meter.sent_bytes += attempt.sent_bytes
                 meter.received_bytes += attempt.received_bytes
 
     def end(self) -> None:
-        """Tell the end; no effect the second time."""
-        if self._over:
+        """Notify observers that the call has ended. Idempotent."""
+        if self._ended:
             return
-        self._over = True
+        self._ended = True
         self.status, self.message = self.ending
         ended = stopwatch.now() if self.delivered_at is None else self.delivered_at
         self.seconds = ended - self._began
@@ -279,15 +279,15 @@ class CallRecorder:
                 failed(observer, error)
 
     def __del__(self) -> None:
-        if not self._over:
+        if not self._ended:
             self.end()
 
     def __repr__(self) -> str:
-        return f"<CallRecorder of {self.method}, {'over' if self._over else 'open'}>"
+        return f"<CallRecorder of {self.method}, {'over' if self._ended else 'open'}>"
 
 
 class AttemptRecorder(Meter):
-    """The record of one attempt, which has to be over at ``deadline``."""
+    """The record of one attempt of a call."""
 
     __slots__ = ("_deadline", "began", "ended", "over")
 
@@ -306,7 +306,7 @@ class AttemptRecorder(Meter):
         self._deadline = deadline
 
     def on_released(self, stream: Stream) -> None:
-        """Tell how the attempt has ended."""
+        """End the attempt with the status of its stream."""
         if stream.ended:
             self.end(outcome_of(stream.trailers, stream.headers).status)
         elif stream.failure is not None:
@@ -315,7 +315,7 @@ class AttemptRecorder(Meter):
             self.end(_CANCELLED)
 
     def end(self, status: Status) -> None:
-        """Tell the end; no effect the second time."""
+        """Notify observers that the attempt has ended. Idempotent."""
         if self.over:
             return
         self.over, self.ends = True, False

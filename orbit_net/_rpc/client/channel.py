@@ -1,4 +1,4 @@
-"""A channel: the virtual connection to a target that calls are made on."""
+"""The channel: a virtual connection to a target, on which calls are made."""
 
 from __future__ import annotations
 
@@ -71,10 +71,9 @@ Reply = TypeVar("Reply")
 
 
 def earliest(now: float, effective: float | None, timeout: Timeout, deadline: Deadline | None = None) -> float | None:
-    """Return the first of ``effective``, ``timeout`` seconds from ``now``, and ``deadline``, in loop time."""
+    """Return the earliest of ``effective``, ``now + timeout`` and ``deadline``, in event loop time."""
     if timeout is not None:
-        # Each call with a timeout comes here, most with a float. The one float that has to be refused is not itself:
-        # NaN.
+        # Fast path: a float needs no validation unless it is NaN (x != x).
         if type(timeout) is not float or timeout != timeout:
             timeout = timeout_of(timeout)
         if effective is None or now + timeout < effective:
@@ -89,7 +88,7 @@ def earliest(now: float, effective: float | None, timeout: Timeout, deadline: De
 def chosen_resolver(
     target: str, resolver: Resolver | None, connector: Connector | None, dial: Any, proxy: str | None
 ) -> Resolver:
-    """Return what finds the addresses of ``target``; raises :class:`ConfigurationError` for a contradiction."""
+    """Return the resolver for ``target``. Raises :class:`ConfigurationError` for conflicting arguments."""
     split_scheme(target)
     if resolver is not None and not isinstance(getattr(resolver, "authority", None), str):
         raise invalid_argument("resolver", resolver, "an object with resolve() and an authority, or None")
@@ -98,12 +97,14 @@ def chosen_resolver(
         if opener is not None and not callable(opener):
             raise invalid_argument(name, opener, "an async function that returns a byte stream, or None")
     if connector is not None and (resolver is not None or dial is not None):
-        raise ConfigurationError("a connector leaves nothing to resolve or to dial; use dial for many addresses")
+        raise ConfigurationError(
+            "connector cannot be combined with resolver or dial; use dial to connect to several addresses"
+        )
     found = resolver_for(target) if resolver is None else resolver
-    # A proxy would not use the DNS server that a target names, so it is given the addresses.
+    # A proxy would ignore a DNS server named in the target, so such targets are resolved locally.
     by_proxy = dial is None and type(found) is DnsResolver and resolver is None and proxy_for(target, proxy)
     if isinstance(found, DnsResolver) and (connector is not None or by_proxy):
-        # There is one place to connect to, whatever the name stands for; a proxy looks it up itself.
+        # The connector or proxy decides where to connect, so the name is not resolved here.
         return FixedResolver([ResolvedEndpoint(addresses=(found.address,))], authority=found.authority)
     return found
 
@@ -111,13 +112,13 @@ def chosen_resolver(
 def chosen_credentials(
     target: str, tls: TlsConfig | Credentials | None, pool: SubchannelPool | None
 ) -> Credentials | None:
-    """Return what a channel to ``target`` presents and trusts, None for plain text.
+    """Return the TLS credentials for a channel to ``target``, or None for plaintext.
 
-    Raises :class:`ConfigurationError` for a contradiction, and for files that are not usable.
+    Raises :class:`ConfigurationError` for conflicting settings or unusable files.
     """
     if tls is None and tls_for(target, None) is None:
         return None
-    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - in plain text, nobody needs it
+    from orbit_net._rpc.transport.credentials import Credentials  # noqa: PLC0415 - not needed for plaintext
 
     if not isinstance(tls, Credentials):
         instance("tls", tls, TlsConfig)
@@ -141,14 +142,13 @@ def transport_for(
     pool: SubchannelPool | None,
     random: Random,
 ) -> Subchannel | Balancer:
-    """Return a single subchannel where that does all that is asked for: it costs a call nothing. Else a balancer.
+    """Return the channel's transport: a bare subchannel if that suffices, else a :class:`Balancer`.
 
-    ``observer`` is called after each change of the state; the others are for a :class:`Balancer`, which says what each
-    means.
+    ``observer`` is called after each state change. The other keyword arguments are those of the balancer.
     """
     instance("random", random, Random)
     balancing = plan.balancing
-    # Most channels lead to one server. A balancer would pick its only backend anew for each call.
+    # Most channels have one server, and skip the per-call pick.
     if isinstance(balancing, PickFirst) and pool is None and resolve is None:
         make = partial(Subchannel, name=target, settings=settings, random=random, observer=observer)
         if isinstance(resolver, FixedResolver):
@@ -156,11 +156,10 @@ def transport_for(
             [address, *others] = endpoint.addresses
             if not (more or others):
                 return make(connectors.connector(address, endpoint.server_name, target))
-        # Looked up anew for each attempt to connect: a server that has moved is found by the attempt that the loss of
-        # its connection brings about.
+        # Resolve again for each connection attempt, so that a reconnect finds a server that has moved.
         elif isinstance(resolver, DnsResolver):
             return make(routes=partial(_routes, resolver, connectors, target), attempt_delay=balancing.attempt_delay)
-    # Loaded by those who have several servers: it is half of the client.
+    # Imported lazily: the balancer is half of the client's code.
     from orbit_net._rpc.client.balancer.balancer import Balancer  # noqa: PLC0415
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings  # noqa: PLC0415
 
@@ -190,34 +189,41 @@ async def _routes(resolver: DnsResolver, connectors: Connectors, target: str) ->
 
 
 _CLOSE_GRACE: Final = 2.0
-"""Seconds that leaving the channel waits for the last frames to be read by the server."""
+"""Seconds that closing a channel waits for the server to read the last frames."""
 _RANDOM: Final = SystemRandom()
-"""For all channels: one of its own would take 2.5 kB, and one with a state would repeat itself in forked processes."""
+"""Shared by all channels: a generator per channel would take 2.5 kB, and repeat its sequence after a fork."""
 
 
 @set_module("orbit_net.client")
 class Channel(compat.CallMaker, Openable):
-    """Calls to one target, over connections that are made at the first call and made again when they are lost.
+    """A virtual connection to a target. It connects on the first call and reconnects when necessary.
 
-    ``target`` is ``host:port``, ``dns:///host:port``, ``ipv4:a:p,b:p``, ``ipv6:[a]:p``, ``unix:path``,
-    ``unix-abstract:name``, ``static:a:p,b:p;weight=2``, ``http://host:port`` or of a scheme that was registered; a bad
-    one raises :class:`ConfigurationError` here, before any I/O. ``resolver`` finds the addresses instead, ``resolve``
-    says how often. ``balancing`` chooses among them, whatever the service config says; by default all calls go to the
-    first that answers. ``dial`` opens the byte stream to an address, ``connector`` to the one place there is; both may
-    be any byte stream of anyio. ``subchannels`` shares connections with other channels.
+    Creating a channel needs no event loop and does no network I/O. Use it with ``async with``, which owns its tasks.
+    Exiting the block closes its connections, and open calls fail with UNAVAILABLE.
 
-    ``tls`` or a target ``https://host:port`` encrypts; files that are not usable raise :class:`ConfigurationError`
-    here (:class:`~orbit_net.net.Credentials` have been read, for many channels). ``codec`` turns messages into bytes;
-    ``service_config`` says for each method when to try again, how long to wait and how large messages may be, as a
-    :class:`ServiceConfig` or as gRPC's JSON; ``interceptors`` stand around the opening of each call, the first one
-    outermost (see :mod:`orbit_net.interceptor`); ``random`` is the chance.
+    Args:
+        target: ``host:port``, ``dns:///host:port``, ``ipv4:a:p,b:p``, ``ipv6:[a]:p``, ``unix:path``,
+            ``unix-abstract:name``, ``static:a:p,b:p;weight=2``, ``http://host:port``, ``https://host:port`` (TLS), or a
+            target with a registered scheme.
+        codec: Encodes and decodes messages. The default handles protobuf messages.
+        status_details_codec: Decodes ``grpc-status-details-bin``, as in grpclib. By default details stay bytes.
+        settings: Message limits, timeouts, keepalive and flow control.
+        tls: Enables TLS. Pass :class:`~orbit_net.net.Credentials` to share loaded files between channels.
+        service_config: Per-method retries, timeouts and size limits, as a :class:`ServiceConfig` or gRPC's JSON.
+        interceptors: Run when each call is opened, the first outermost. See :mod:`orbit_net.interceptor`.
+        proxy: ``http://[user:password@]host[:port]`` of an HTTP CONNECT proxy, or None for no proxy. By default
+            ``grpc_proxy``, ``https_proxy`` and ``no_proxy`` apply, except to localhost, loopback addresses and Unix
+            sockets.
+        connector: Opens an anyio byte stream to the only server, instead of resolving and dialing.
+        random: Random number generator for jitter and picks.
+        resolver: Finds the addresses, instead of the resolver for the target's scheme.
+        resolve: How often the target is re-resolved.
+        balancing: Load balancing policy; overrides the service config. The default is pick first.
+        dial: Opens an anyio byte stream to an address, instead of a socket.
+        subchannels: A pool for sharing connections with other channels.
 
-    ``proxy`` is ``http://[user:password@]host[:port]`` to connect by a tunnel through that proxy (HTTP CONNECT), or
-    None for none. Without it the environment decides, as everywhere in gRPC: ``grpc_proxy``, ``https_proxy`` and
-    ``no_proxy`` for targets that name a host, but never for this one (localhost, loopback addresses, Unix sockets).
-
-    Making one needs no event loop; using it needs ``async with``, which owns the channel's tasks. Leaving the block
-    closes the connection: open calls fail with UNAVAILABLE.
+    Raises:
+        ConfigurationError: The target or another argument is invalid, or a TLS file is unusable.
 
     Example::
 
@@ -259,23 +265,23 @@ class Channel(compat.CallMaker, Openable):
         instance("settings", settings, ChannelSettings)
         capable("codec", codec, ("encode", "decode"))
         if balancing is not None:
-            from orbit_net._rpc.client.balancer.config import check_balancing  # noqa: PLC0415 - few say it
+            from orbit_net._rpc.client.balancer.config import check_balancing  # noqa: PLC0415 - rarely needed
 
             check_balancing("balancing", balancing)
         resolver = chosen_resolver(target, resolver, connector, dial, proxy)
         random = random or _RANDOM
         self.target = without_credentials(target)
-        """What all texts call it; a resolver of a scheme of the user's has been given whatever was in it."""
+        """The target without credentials, for logs and errors. A custom resolver receives the original."""
         self.settings = settings or ChannelSettings()
         self.timers = Timers()
         self.tls = chosen_credentials(target, tls, subchannels)
-        """What is presented and trusted; ``tls.reload()`` reads the files at once. None in plain text."""
+        """The TLS credentials, or None for plaintext. ``tls.reload()`` rereads their files immediately."""
         self._own_config = _service_config(service_config)
         self.retries = ChannelRetries(self.settings.retry, self._own_config, self.timers, random)
         self._balancing = balancing
         self._changes = Changes(lambda: self.state)
         self.tally: CallStats | None = None
-        """What counts the calls; None unless somebody wants to know (:mod:`orbit_net.channelz`)."""
+        """The call counters; None unless :mod:`orbit_net.channelz` or a connection pool enables them."""
         codec = default_codec(self.settings.max_receive_message) if codec is None else codec
         content_type = content_type_of(codec)
         server_name = None if self.tls is None else self.tls.config.server_name
@@ -295,12 +301,12 @@ class Channel(compat.CallMaker, Openable):
             pool=subchannels,
             random=random,
         )
-        """What calls are handed to."""
+        """The subchannel or balancer that gives calls their streams."""
         events = GrpclibEvents(content_type, status_details_codec)
         self.__dispatch__ = events.dispatch
-        """Where ``grpclib.events.listen`` registers."""
+        """The dispatcher on which ``grpclib.events.listen`` registers listeners."""
         self.context = self._call_context(codec, events, interceptors)
-        """What each call takes with it."""
+        """The state that all calls of this channel share."""
         compat.install()
 
     def _method_table(self, authority: str, content_type: bytes) -> MethodTable:
@@ -329,10 +335,10 @@ class Channel(compat.CallMaker, Openable):
             target=self.target,
         )
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Begin; the first call connects. Raises :class:`ConfigurationError` the second time."""
+        """Open the channel without connecting. Raises :class:`ConfigurationError` if it was opened before."""
         if self._tasks is not None or self.state is Connectivity.SHUTDOWN:
             raise entered_twice("a channel")
         compat.install()
@@ -342,12 +348,15 @@ class Channel(compat.CallMaker, Openable):
         return self
 
     def attach(self, tasks: Tasks) -> None:
-        """Use the tasks of an owner, who calls :meth:`run` and :meth:`close`, instead of ``async with``."""
+        """Open the channel in an owner's task group. The owner must call :meth:`run` and :meth:`close`.
+
+        :meta private:
+        """
         self._tasks = tasks
         self.transport.start(tasks)
 
     async def run(self) -> None:
-        """Watch the time and the files of certificates, until cancelled."""
+        """Run the channel's timers and watch its certificate files, until cancelled."""
         if self.tls is None:
             await self.timers.run()
         else:
@@ -356,7 +365,7 @@ class Channel(compat.CallMaker, Openable):
                 tasks.start_soon(self.tls.watch)
 
     async def aclose(self) -> None:
-        """Close, and wait until the connection has ended: open calls fail with UNAVAILABLE."""
+        """Close the channel and wait for its connections to end. Open calls fail with UNAVAILABLE."""
         self.close()
         await self._owner.close(self._finish)
 
@@ -365,7 +374,7 @@ class Channel(compat.CallMaker, Openable):
             await self.transport.wait_idle()
 
     def close(self) -> None:
-        """Send GOAWAY to the server and refuse further calls. Does not wait, and may come from any thread."""
+        """Close the channel without waiting: send GOAWAY and reject new calls. Thread-safe."""
         self._owner.call(self._close)
 
     def _close(self) -> None:
@@ -375,33 +384,33 @@ class Channel(compat.CallMaker, Openable):
 
     @property
     def state(self) -> Connectivity:
-        """Whether there is a connection, as gRPC's connectivity states."""
+        """The channel's connectivity state."""
         return self.transport.state
 
     @property
     def subchannel(self) -> Subchannel:
-        """The first of the subchannels, which is the only one unless the channel balances; IndexError without any."""
+        """The first subchannel, which is the only one without load balancing. Raises IndexError if there is none."""
         return self.transport.subchannels[0]
 
     async def wait_for_state_change(self, last: Connectivity) -> Connectivity:
-        """Return the state as soon as it is not ``last``. Cancellation: nothing is lost.
+        """Wait until the connectivity state differs from ``last``, and return it. Safe to cancel.
 
-        Raises :class:`ConfigurationError` before the channel was entered, and for SHUTDOWN, which does not change.
+        Raises :class:`ConfigurationError` if the channel is not open yet, or if it is closed and ``last`` is SHUTDOWN.
         """
         self._entered()
         return await self._changes.wait(last)
 
     def states(self) -> AsyncIterator[Connectivity]:
-        """Yield the state of an open channel, now and after each change up to SHUTDOWN; only the latest is seen."""
+        """Yield the current connectivity state and each change, until SHUTDOWN. A slow consumer skips states."""
         self._entered()
         return self._changes.watch()
 
     def connect(self) -> None:
-        """Begin to connect now instead of at the first call. Does not wait."""
+        """Start connecting now instead of on the first call. Does not wait."""
         self.transport.connect()
 
     def connect_now(self) -> None:
-        """Begin to connect, also in the delay after a failed attempt: others call it resetting the backoff."""
+        """Start connecting immediately, skipping any current reconnect backoff. Does not wait."""
         self.transport.connect()
         for subchannel in self.transport.subchannels:
             subchannel.connect_now()
@@ -412,7 +421,7 @@ class Channel(compat.CallMaker, Openable):
         self._changes.notify()
 
     def _configure(self, config: ServiceConfig | None) -> Plan:
-        """Take the service config of the resolver, or None for the channel's own; return what it says of balancing."""
+        """Apply the resolver's service config, or the channel's own for None, and return its balancing plan."""
         config = self._own_config if config is None else config
         if config is not self._methods.config:
             self.retries.configure(config)
@@ -422,11 +431,11 @@ class Channel(compat.CallMaker, Openable):
     def _context_for(self, transport: ClientTransport) -> CallContext:
         return self.context.aside(transport)
 
-    # --- what it is made of ----------------------------------------------------------------------
+    # --- configuration ---------------------------------------------------------------------------
 
     @property
     def codec(self) -> AnyCodec:
-        """What turns messages into bytes."""
+        """The codec that encodes and decodes messages."""
         return self.context.codec
 
     @codec.setter
@@ -435,7 +444,7 @@ class Channel(compat.CallMaker, Openable):
 
     @property
     def service_config(self) -> ServiceConfig:
-        """The service config of the moment: the resolver's, or the channel's own where that has none."""
+        """The service config in effect: the resolver's if it supplies one, else the channel's own."""
         return self._methods.config
 
     @service_config.setter
@@ -444,12 +453,12 @@ class Channel(compat.CallMaker, Openable):
 
     @property
     def hedging(self) -> HedgingStats:
-        """What has become of the hedges of all calls so far."""
+        """The hedging counters, summed over all calls of the channel."""
         return self.retries.hedging
 
     @property
     def secure(self) -> bool:
-        """Whether what is sent is encrypted (TLS)."""
+        """Whether the channel uses TLS."""
         return self.tls is not None
 
     # --- calls -----------------------------------------------------------------------------------
@@ -470,23 +479,34 @@ class Channel(compat.CallMaker, Openable):
         compression: str | None = None,
         hash_key: str | bytes | None = None,
     ) -> ClientStream[Request, Reply]:
-        """Return a call of the method ``name`` (``/package.Service/Method``), to be entered with ``async with``.
+        """Create a call, to be used with ``async with``.
 
-        The call ends by the earliest of ``timeout`` (seconds from now or a timedelta; with 0 or less nothing is sent),
-        ``deadline``, the deadline of the call that is being handled by this task, unless
-        :func:`~orbit_net.client.detached`, and the service config's timeout.
-        ``metadata`` is validated here: :class:`LocalProtocolError` for a pair that cannot be sent. ``wait_for_ready``:
-        a failing connection makes the call wait instead of fail; None leaves it to the service config. ``retry`` False
-        takes no notice of its retry or hedging policy, and a :class:`RetryPolicy` replaces either for this call.
-        ``compression`` ("gzip", "deflate", or "identity" for none) replaces the channel's. ``watcher`` is told of the
-        call's beginning and end. Calls of one ``hash_key`` go to one server, if the policy is ``RingHash``.
+        Its deadline is the earliest of ``timeout``, ``deadline``, the service config's timeout, and the deadline of the
+        server call that this task is handling (unless :func:`~orbit_net.client.detached`).
+
+        Args:
+            name: The method path, ``/package.Service/Method``.
+            cardinality: Whether the request and the response are unary or streaming.
+            request_type: The class of request messages.
+            reply_type: The class of response messages.
+            timeout: Seconds from now, or a timedelta. With 0 or less the call fails without being sent.
+            deadline: An absolute deadline.
+            metadata: The request metadata.
+            wait_for_ready: Wait instead of failing while connecting fails. None defers to the service config.
+            retry: False disables the method's retry or hedging policy. A :class:`RetryPolicy` replaces it.
+            watcher: Notified when the call starts and ends.
+            compression: "gzip", "deflate" or "identity". Overrides the channel's setting.
+            hash_key: With ``RingHash`` balancing, calls with the same key go to the same server.
+
+        Raises:
+            LocalProtocolError: The path, the metadata or the compression is invalid.
         """
         effective = inherited_deadline.get()
         if timeout is not None or deadline is not None:
             effective = earliest(self.timers.now(), effective, timeout, deadline)
         context = self.context
         methods = context.methods
-        # Straight from the table: this runs for every call, and ``find`` only makes what is not there yet.
+        # Hot path: read the cache directly, and call find() only on a miss.
         if compression is None:
             method = methods.known.get(name) or methods.find(name)
         else:
@@ -510,7 +530,10 @@ class Channel(compat.CallMaker, Openable):
         return ClientStream(context, method, call, cardinality, request_type, reply_type)
 
     def start_soon(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a task that belongs to a call for as long as the channel lives; it must not raise."""
+        """Run a call's background task in the channel's task group. The task must not raise.
+
+        :meta private:
+        """
         self._entered().start_soon(task)
 
     def _entered(self) -> Tasks:

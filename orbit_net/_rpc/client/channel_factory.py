@@ -1,4 +1,4 @@
-"""The channels of one owner to many targets."""
+"""A factory for channels that share their options and TLS credentials."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class ChannelFactory:
-    """Makes channels that differ in their target alone.
+    """Creates channels that differ only in their target.
 
-    ``connector`` opens a byte stream to a target; ``options`` are others of :class:`Channel`. The files of ``tls`` are
-    read here, and again when they change while :meth:`watch` runs: a node that connects anew twenty times a second,
-    because its peer is away, does not read them each time, and one that is half written keeps no channel from being
-    made. Raises :class:`ConfigurationError` for what no channel would take.
+    ``connector`` opens a byte stream to a target, and ``options`` are passed to :class:`Channel`. The ``tls`` files are
+    loaded once, and reloaded on change while :meth:`watch` runs. So frequent reconnects do not reread them, and a
+    half-written file cannot prevent creating a channel. Raises :class:`ConfigurationError` for invalid TLS settings or
+    interceptors.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class ChannelFactory:
         self._options = options
 
     def make(self, target: str) -> Channel:
-        """Return a new channel; raises :class:`ConfigurationError` for a target that is malformed, or not for TLS."""
+        """Return a new channel. Raises :class:`ConfigurationError` if ``target`` is invalid or conflicts with TLS."""
         return Channel(
             target,
             tls=self.credentials(target),
@@ -56,21 +56,21 @@ class ChannelFactory:
         )
 
     def connector(self, target: str) -> Callable[[], Awaitable[ByteStream]] | None:
-        """Return what opens a byte stream to ``target``; None for a socket."""
+        """Return the connector for ``target``; None means a socket."""
         return None if self._connector is None else partial(self._connector, target)
 
     def credentials(self, target: str) -> Credentials | None:
-        """Return what channels to ``target`` present and trust; raises :class:`ConfigurationError` as they do."""
+        """Return the TLS credentials for ``target``. Raises :class:`ConfigurationError` for a conflict."""
         chosen = tls_for(target, self._credentials)
         if not isinstance(chosen, TlsConfig):
             return chosen
-        # https:// and no more: the authorities of the system, which take a long time to read and never change.
+        # https:// without a TLS config uses the system's CAs, which are slow to load.
         if self._public is None:
             self._public = Credentials.for_client(chosen)
         return self._public
 
     async def watch(self) -> None:
-        """Look at the files of the certificates, until cancelled; return at once if there are none."""
+        """Watch the certificate files until cancelled. Returns immediately without TLS."""
         if self._credentials is not None:
             await self._credentials.watch()
 

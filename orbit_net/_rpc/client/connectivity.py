@@ -1,4 +1,4 @@
-"""The states of a connection, and those who wait for them to change."""
+"""Connectivity states, and waiting for them to change."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class Connectivity(Enum):
-    """The states of gRPC's *connectivity-semantics-and-api*."""
+    """The connectivity state of a channel or subchannel (gRPC's *connectivity-semantics-and-api*)."""
 
     IDLE = "idle"
     CONNECTING = "connecting"
@@ -25,10 +25,7 @@ class Connectivity(Enum):
 
 
 class Changes:
-    """Wakes whoever waits for another state; ``now`` tells the state of the moment.
-
-    A waiter sees the latest state, never a backlog: what came and went while it was busy it does not see.
-    """
+    """Lets tasks wait for a change of the state that ``now`` returns. Waiters see only the latest state."""
 
     __slots__ = ("_changed", "_now")
 
@@ -37,17 +34,17 @@ class Changes:
         self._changed = Signal()
 
     def notify(self) -> None:
-        """Take notice that the state may be another one."""
+        """Wake the waiters, because the state may have changed."""
         self._changed.set()
 
     async def wait(self, last: Connectivity) -> Connectivity:
-        """Return the state as soon as it is not ``last``. Cancellation: nothing is lost.
+        """Wait until the state differs from ``last``, and return it. Safe to cancel.
 
-        Raises :class:`ConfigurationError` where it is SHUTDOWN and will stay so.
+        Raises :class:`ConfigurationError` if both are SHUTDOWN.
         """
         while (state := self._now()) is last:
             if state is Connectivity.SHUTDOWN:
-                raise ConfigurationError("the channel was closed: its state is SHUTDOWN and does not change any more")
+                raise ConfigurationError("the channel was closed: its state is SHUTDOWN and will not change")
             await self._changed.wait()
         return state
 
@@ -55,6 +52,5 @@ class Changes:
         """Yield the state now and after each change, up to SHUTDOWN."""
         last: Connectivity | None = None
         while last is not Connectivity.SHUTDOWN:
-            # The first state is given without waiting: who watches has to begin somewhere.
             last = self._now() if last is None else await self.wait(last)
             yield last

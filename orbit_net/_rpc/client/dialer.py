@@ -1,4 +1,4 @@
-"""From an address to a connection whose server has said what it can; several addresses are raced."""
+"""Connection establishment: dial one or more addresses, racing them, and wait for the server's SETTINGS."""
 
 from __future__ import annotations
 
@@ -35,11 +35,7 @@ _log: Final = logging.getLogger("orbit_net.client")
 
 
 class Connectors:
-    """Makes the connectors of one channel.
-
-    ``dial`` replaces the socket, ``connector`` does too and takes no notice of the address; ``proxy`` is that of the
-    channel.
-    """
+    """Builds the connectors of one channel from its ``connector``, ``dial``, ``proxy`` and TLS arguments."""
 
     __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls")
 
@@ -57,16 +53,16 @@ class Connectors:
         self._connector = connector
         self._dial = dial
         self._proxy = proxy
-        # Where a connector leads to is known to its channel alone, so no other channel may share what it has opened.
+        # A custom connector's destination is unknown, so its connections are never shared with other channels.
         opener = dial if connector is None else object()
         self._shared = (opener, proxy, settings.wire(), settings.upkeep(), settings.connect_timeout, settings.backoff)
 
     def connector(self, address: Address, server_name: str | None = None, name: str | None = None) -> Connector:
-        """Return what opens a stream to ``address``, whose certificate must be for ``server_name`` or the host.
+        """Return a connector for ``address``.
 
-        ``name`` is what the texts of errors call the server.
+        The certificate must match ``server_name``, by default the host. ``name`` identifies the server in errors.
         """
-        # TLS is laid over whatever opens the bytes, a tunnel too: the proxy sees only that something is encrypted.
+        # TLS wraps any byte stream, including a proxy tunnel, so the proxy sees only ciphertext.
         plain = self._plain(address)
         if self._tls is None:
             return plain
@@ -86,7 +82,7 @@ class Connectors:
         return [(str(one), self.connector(one, endpoint.server_name)) for one in endpoint.addresses]
 
     def key(self, endpoint: ResolvedEndpoint) -> Hashable:
-        """Return what two endpoints have in common whose connections are as good as each other."""
+        """Return a key that is equal for endpoints whose connections are interchangeable."""
         return endpoint.addresses, None if self._tls is None else (self._tls, endpoint.server_name), self._shared
 
 
@@ -94,33 +90,33 @@ Connector: TypeAlias = "Callable[[], Awaitable[ByteStream]]"
 """Opens the byte stream of a connection."""
 
 Route: TypeAlias = "tuple[str, Connector]"
-"""One address: its name, and how to connect to it."""
+"""The name of an address, and its connector."""
 
 
 class ClosedBeforeUse(ConnectError):
-    """The connection ended in good order before it was used: by the server, or by its own idle timeout."""
+    """The connection was closed gracefully before its first use, by the server or the idle timeout."""
 
 
 class Dialer:
-    """Makes connections to one endpoint, which texts call ``name``."""
+    """Opens connections to one endpoint. ``name`` identifies it in logs and errors."""
 
-    __slots__ = ("_away", "_delay", "_name", "_settings")
+    __slots__ = ("_delay", "_failure_log", "_name", "_settings")
 
     def __init__(self, name: str, settings: ChannelSettings, attempt_delay: float) -> None:
         self._name = name
         self._settings = settings
         self._delay = attempt_delay
-        self._away: LogRateLimiter | None = None  # most never need it, and a channel may have ten thousand of these
+        self._failure_log: LogRateLimiter | None = None  # created on first failure, to save memory with many backends
 
     def note_failure(self, error: OrbitError, delay: float) -> None:
-        """Tell the log that an attempt has failed, and when the next one is due."""
-        if self._away is None:
-            self._away = LogRateLimiter.for_connections()
-        level, extra = self._away.level(anyio.current_time()), {"peer": self._name, "delay": delay}
+        """Report a failed connection attempt, and the delay until the next, to the log and observers."""
+        if self._failure_log is None:
+            self._failure_log = LogRateLimiter.for_connections()
+        level, extra = self._failure_log.level(anyio.current_time()), {"peer": self._name, "delay": delay}
         _log.log(level, "%s; next attempt in %.1f s", error, delay, extra=extra)
         audience = observed.connections
         if audience is not None:
-            from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - few observe
+            from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - lazy import
 
             audience.tell(ConnectionRefused("client", self._name, None, str(error)))
 
@@ -131,25 +127,32 @@ class Dialer:
         tasks: Tasks,
         run: Callable[[Connection], Coroutine[Any, Any, None]],
     ) -> tuple[str, Connection]:
-        """Return the first connection whose SETTINGS have arrived, and the route that it took.
+        """Return the route and connection of the first attempt that receives the server's SETTINGS.
 
-        Connections run in ``tasks`` by ``run``, and ping ``slower`` times as seldom. Raises :class:`NetworkError` when
-        all routes have failed, each within ``connect_timeout`` seconds. Cancellation, and a race that is over, close
-        what was opened.
+        Connections that lose the race, or whose dial is cancelled, are closed.
+
+        Args:
+            routes: The addresses to race.
+            slower: Multiplier for the keepalive interval.
+            tasks: The task group in which connections run.
+            run: Runs one connection.
+
+        Raises:
+            NetworkError: Every route failed or exceeded ``connect_timeout``.
         """
         extra = {"peer": self._name}
         _log.debug("connecting to %s", self._name, extra=extra)
-        # Nothing to choose from: no task group, and no second task for the only attempt.
+        # A single route needs no task group.
         if len(routes) == 1:
             [(route, connector)] = routes
             connection = await self._open(connector, slower, tasks, run)
         else:
             route, connection = await self._dial_several(routes, slower, tasks, run)
-        self._away = None
+        self._failure_log = None
         _log.info("connected to %s", self._name, extra=extra)
         audience = observed.connections
         if audience is not None:
-            from orbit_net._rpc.transport.connection_stats import ConnectionReport  # noqa: PLC0415 - few observe
+            from orbit_net._rpc.transport.connection_stats import ConnectionReport  # noqa: PLC0415 - lazy import
 
             tasks.start_soon(ConnectionReport(audience, "client", self._name, connection).follow)
         return route, connection
@@ -174,7 +177,7 @@ class Dialer:
             return won[0]
         if not errors:
             raise ConnectError(f"no connection to {self._name}: it has no address")
-        # A server that is going away says more than another address that does not answer.
+        # A GOAWAY is more informative than another address's failure.
         raise next((error for error in errors if isinstance(error, ClosedBeforeUse)), errors[-1])
 
     async def _open(
@@ -184,7 +187,7 @@ class Dialer:
         tasks: Tasks,
         run: Callable[[Connection], Coroutine[Any, Any, None]],
     ) -> Connection:
-        """Make one connection that calls may use; raises :class:`NetworkError`."""
+        """Open one ready connection, or raise :class:`NetworkError`."""
         limit = self._settings.connect_timeout
         try:
             with anyio.fail_after(limit):
@@ -217,8 +220,8 @@ class Dialer:
         )
         tasks.start_soon(run, connection)
         try:
-            # That somebody has accepted says little: a load balancer does before it knows of a server, and a full
-            # listener's kernel does for it. SETTINGS come from the server itself (RFC 9113 §3.4).
+            # An accepted TCP connection proves little: a load balancer or the kernel's backlog may have accepted it.
+            # SETTINGS come from the server itself (RFC 9113 §3.4).
             while not connection.ready:
                 if not connection.usable:
                     raise self._refusal(connection)
@@ -226,8 +229,8 @@ class Dialer:
             if settings.authenticate is not None:
                 await settings.authenticate(connection)
         except BaseException:
-            # It runs in a task of the channel's, which does not end with this attempt.
-            connection.close("the attempt was given up")
+            # The connection runs in the channel's task group, which outlives this attempt.
+            connection.close("the connection attempt was abandoned")
             raise
         return connection
 

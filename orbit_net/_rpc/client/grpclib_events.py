@@ -1,4 +1,4 @@
-"""Events of a channel in the shape of grpclib's."""
+"""Support for ``grpclib.events`` listeners and grpclib status details codecs on a channel."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _log: Final = logging.getLogger("orbit_net.client")
 
 
 class GrpclibEvents:
-    """Shows the calls of a channel to those who listen, and decodes the details of a status as grpclib does.
+    """Dispatches a channel's events to grpclib listeners, and decodes status details as grpclib does.
 
-    ``dispatch`` is what ``grpclib.events.listen`` finds on a channel as ``__dispatch__``. ``listeners`` is empty unless
-    that was used, and stays the same object: calls keep it, because they ask it for each message.
+    ``dispatch`` is the channel's ``__dispatch__``, on which ``grpclib.events.listen`` registers. ``listeners`` is empty
+    until then, and is always the same object: calls keep it and test it for each message.
     """
 
     __slots__ = ("_content_type", "_status_details_codec", "dispatch", "listeners")
@@ -36,14 +36,13 @@ class GrpclibEvents:
     def __init__(self, content_type: bytes, status_details_codec: Any = None) -> None:
         capable("status_details_codec", status_details_codec, ("decode",))
         self.dispatch = _DispatchChannelEvents()
-        self.listeners = self.dispatch._listeners  # noqa: SLF001 - grpclib.events has no public question for it
+        self.listeners = self.dispatch._listeners  # noqa: SLF001 - grpclib.events has no public accessor
         self._content_type = content_type
         self._status_details_codec = status_details_codec
 
     async def dispatch_request(self, path: str, fields: Sequence[Field], deadline: float | None) -> Sequence[Field]:
-        """Show a request to the listeners, who may change its metadata."""
-        # grpclib's deadline is in the time of ``time.monotonic``, ours in that of the
-        # event loop, which a test may have changed.
+        """Dispatch ``SendRequest``, and return the metadata as the listeners changed it."""
+        # grpclib's deadlines use time.monotonic(); ours use the event loop's clock, which may be virtual.
         converted = None if deadline is None else Deadline.from_timeout(deadline - anyio.current_time())
         (metadata,) = await self.dispatch.send_request(
             decode_metadata(fields),
@@ -54,22 +53,22 @@ class GrpclibEvents:
         return encode_metadata(metadata)
 
     async def dispatch_message(self, message: Any) -> Any:
-        """Show a message that is being sent to the listeners, who may replace it."""
+        """Dispatch ``SendMessage``, and return the message to send."""
         (message,) = await self.dispatch.send_message(message)
         return message
 
     async def dispatch_reply(self, message: Any) -> Any:
-        """Show a received message to the listeners, who may replace it."""
+        """Dispatch ``RecvMessage``, and return the message for the application."""
         (message,) = await self.dispatch.recv_message(message)
         return message
 
     async def dispatch_initial_metadata(self, metadata: Metadata) -> Metadata:
-        """Show the metadata of response headers to the listeners, who may change it."""
+        """Dispatch ``RecvInitialMetadata``, and return the metadata as the listeners changed it."""
         (metadata,) = await self.dispatch.recv_initial_metadata(metadata)
         return metadata
 
     async def dispatch_trailing_metadata(self, metadata: Metadata, outcome: Outcome) -> Metadata:
-        """Show the metadata of trailers, and the outcome, to the listeners, who may change the metadata."""
+        """Dispatch ``RecvTrailingMetadata``, and return the metadata as the listeners changed it."""
         (metadata,) = await self.dispatch.recv_trailing_metadata(
             metadata,
             status=outcome.status,
@@ -79,13 +78,13 @@ class GrpclibEvents:
         return metadata
 
     def decode_details(self, outcome: Outcome) -> Any:
-        """Return the status details: bytes, or what the status details codec makes of them; None where it fails."""
+        """Return the status details: decoded if the channel has a codec for them (None if that fails), else bytes."""
         codec = self._status_details_codec
         if outcome.details is None or codec is None:
             return outcome.details
         try:
             return codec.decode(outcome.status, outcome.message, outcome.details)
-        except BaseException as error:  # noqa: BLE001 - a user's codec, and a peer's bytes: the status is worth more
+        except BaseException as error:  # noqa: BLE001 - bad details must not hide the status
             reraise_fatal(error)
-            _log.exception("the status details of a call that ended with %s cannot be decoded", outcome.status.name)
+            _log.exception("failed to decode the status details of a call that ended with %s", outcome.status.name)
             return None

@@ -1,4 +1,4 @@
-"""A call that is about to be sent, as client interceptors see it."""
+"""Client interceptors: their view of a call, and the execution of the chain."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class OutgoingCall:
-    """Made for the interceptors of a call, which may change it until the last of them goes on.
+    """A call as client interceptors see it. They may change it until the last one calls ``next``.
 
-    What is changed after ``await next(call)`` has no effect, but for hooks, which count from then on.
+    Changes after ``await next(call)`` have no effect, except that hooks can still be added.
     """
 
     __slots__ = ("_call", "_metadata", "_stream", "opened", "scope")
@@ -48,21 +48,21 @@ class OutgoingCall:
 
     @property
     def method(self) -> str:
-        """The path of the method: ``/package.Service/Method``."""
+        """The method path: ``/package.Service/Method``."""
         return self._stream.method
 
     @property
     def metadata(self) -> Metadata:
-        """The metadata that will be sent: text values, and bytes under keys that end in ``-bin``."""
+        """The mutable request metadata. Values are text, or bytes for keys that end in ``-bin``."""
         if self._metadata is None:
             self._metadata = decode_metadata(self._call.fields)
         return self._metadata
 
     @property
     def deadline(self) -> Deadline | None:
-        """When the call ends at the latest, the time that the interceptors take included; may be set before it is sent.
+        """The call's deadline, which includes the time spent in interceptors.
 
-        Setting it later raises :class:`LocalProtocolError`.
+        Setting it after the call is sent raises :class:`LocalProtocolError`.
         """
         deadline = self._call.deadline
         return None if deadline is None else Deadline.from_timeout(max(0.0, deadline - anyio.current_time()))
@@ -70,51 +70,53 @@ class OutgoingCall:
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None:
         if self.opened:
-            raise LocalProtocolError("the deadline can be set until the call is sent")
-        # Both: the call is not sent yet, so it has no timer, and it is the scope that ends the interceptors in time.
+            raise LocalProtocolError("the deadline cannot be changed after the call is sent")
+        # The call has no timer before it is sent, so the scope enforces the deadline on the interceptors.
         self.scope.deadline = anyio.current_time() + remaining(deadline)
         self._call.set_deadline(self.scope.deadline)
 
     @property
     def secure(self) -> bool:
-        """Whether the channel encrypts what it sends (TLS)."""
+        """Whether the channel uses TLS."""
         return self._stream.secure
 
     @property
     def peer(self) -> Peer | None:
-        """The other end of the connection; None until the call was sent."""
+        """The server of the latest attempt; None until the call is sent."""
         return self._stream.peer
 
     @property
     def hedging(self) -> HedgingStats | None:
-        """What has become of the hedges of this call, for hooks; None where it is not hedged."""
+        """The hedging counters of this call, for use in hooks; None if it is not hedged."""
         return self._stream.hedging
 
     @property
     def trailing_metadata(self) -> Metadata | None:
-        """The metadata of the trailers; None until they arrived, so it is for hooks."""
+        """The metadata of the trailers, for use in hooks; None until they arrive."""
         return self._stream.trailing_metadata
 
     def on_send(self, hook: MessageHook) -> None:
-        """Call ``hook(message)`` with each message that is sent, and send what it returns."""
+        """Call ``hook(message)`` for each request message, and send what it returns."""
         self._stream.on_send(hook)
 
     def on_receive(self, hook: MessageHook) -> None:
-        """Call ``hook(message)`` with each message that is received, and give what it returns to the application."""
+        """Call ``hook(message)`` for each response message, and pass what it returns to the application."""
         self._stream.on_receive(hook)
 
     def on_end(self, hook: EndHook) -> None:
-        """Call ``hook(status, text)`` once, when the call is over and has been let go. It must not block.
+        """Call ``hook(status, message)`` once, when the call is closed. The hook must not block.
 
-        It is told CANCELLED of a call that its user left early.
+        The status is CANCELLED if the application closed the call before it ended.
         """
         self._stream.on_end(hook)
 
     async def send(self) -> None:
-        """Send the request headers: what the chain ends in. Raises :class:`LocalProtocolError` when called twice."""
+        """Send the request headers: the last step of the chain. Raises :class:`LocalProtocolError` if repeated."""
         if self.opened:
-            raise LocalProtocolError(f"an interceptor of {self.method} went on twice; there is one retry layer")
-        # Only what an interceptor has looked at can have changed; the rest was encoded when the call was made.
+            raise LocalProtocolError(
+                f"an interceptor called next() more than once for {self.method}; use a retry policy"
+            )
+        # Re-encode only if an interceptor accessed the metadata.
         if self._metadata is not None:
             self._call.set_fields(encode_metadata(self._metadata))
         self.opened = True
@@ -125,11 +127,10 @@ class OutgoingCall:
 
 
 class Interception:
-    """Runs the chain once, in the operation that opens the call; others that need the call open wait for its end.
+    """One run of the interceptor chain, inside the operation that opens the call. Other operations wait for it.
 
-    The one cancel scope is entered and left within that operation. It holds the call's deadline over the interceptors,
-    which may wait for whatever they like. Cancellation while they run ends the call, because what they have done so far
-    cannot be done again.
+    A cancel scope enforces the call's deadline on the interceptors. Cancellation while they run ends the call, because
+    their side effects cannot be repeated.
     """
 
     __slots__ = ("_call", "_changed", "_deadline", "_done", "_outgoing", "_timers")
@@ -143,9 +144,9 @@ class Interception:
         self._changed = Signal()
 
     async def run(self, chain: Callable[[OutgoingCall], Awaitable[None]]) -> None:
-        """Open the call, or end it and raise why."""
+        """Run the chain. If it does not open the call, fail the call and raise its error."""
         call, outgoing = self._call, self._outgoing
-        # Nearly all have gone on before it is due, and a scope with a deadline costs half as much again as one without.
+        # A channel timer is cheaper than a deadline on the scope, which costs 50 % more.
         timer = None if self._deadline is None else self._timers.add(self._deadline, self)
         refusal: Exception | None = None
         try:
@@ -154,65 +155,67 @@ class Interception:
         except Exception as error:
             refusal = self._refusal(error)
             call.abort(refusal)
-            # As it is, so that its traceback begins in the interceptor and not here.
+            # Re-raise unchanged, so that the traceback starts in the interceptor.
             if refusal is error:
                 raise
             raise refusal from error
         except BaseException:
-            # Some interceptors have run and some have not; running them again could count, sign or log the call twice.
+            # Only some interceptors have run, and running them again could count, sign or log the call twice.
             call.finish(Failure(Status.CANCELLED, "the call was cancelled while it was being opened", urgent=True))
             raise
         finally:
-            del refusal  # which would hold this frame, and be held by it
+            del refusal  # avoid a reference cycle with this frame
             if timer is not None:
                 self._timers.cancel(timer)
             self._done = True
             self._changed.set()
         if outgoing.scope.cancelled_caught:
-            # By its deadline, which is the call's. Where stop() did it, the call keeps the reason that it got there.
+            # The deadline has passed. If stop() cancelled the scope instead, the call keeps that failure.
             raise call.error(call.deadline_exceeded())
-        # It would be a call without a request, whose user waits for an answer to nothing.
+        # Otherwise the application would wait for the response to a request that was never sent.
         if not outgoing.opened:
-            raise call.error(Failure(Status.INTERNAL, "an interceptor neither went on nor refused the call"))
+            raise call.error(
+                Failure(Status.INTERNAL, "an interceptor returned without calling next() or raising an error")
+            )
 
     @staticmethod
     def _refusal(error: Exception) -> Exception:
-        """Return what the user sees of an exception of the chain: grpclib's as ours, all others as they are."""
+        """Convert a ``GRPCError`` from the chain to an :class:`RpcError`. Other exceptions are unchanged."""
         if not isinstance(error, GRPCError):
             return error
-        said = status_in(error)
-        if said is None:
-            return RpcError(Status.UNKNOWN, "an interceptor refused the call with what is no status, or no text")
-        # OK without a reply would look like a success of a call that was never made.
-        if said[0] is Status.OK:
-            return RpcError(Status.INTERNAL, "an interceptor refused the call with the status OK")
-        return error if isinstance(error, RpcError) and error.status is said[0] else RpcError(*said)
+        raised = status_in(error)
+        if raised is None:
+            return RpcError(Status.UNKNOWN, "an interceptor raised a GRPCError with an invalid status or message")
+        # OK would make a call that was never sent look successful.
+        if raised[0] is Status.OK:
+            return RpcError(Status.INTERNAL, "an interceptor rejected the call with status OK")
+        return error if isinstance(error, RpcError) and error.status is raised[0] else RpcError(*raised)
 
     async def wait(self) -> None:
-        """Wait until the chain has ended; whether the call is open is the caller's to see."""
+        """Wait until the chain has finished, whether or not it opened the call."""
         while not self._done:
             await self._changed.wait()
 
     def expire(self) -> None:
-        """The deadline that the call came with has passed; one that an interceptor has set is that of the scope."""
+        """Cancel the chain at the original deadline, unless an interceptor has replaced that."""
         if self._call.deadline == self._deadline:
             self._outgoing.scope.cancel()
 
     def stop(self) -> None:
         """Cancel the interceptors, if they are still running, and end the call."""
         if not self._done:
-            self._call.finish(Failure(Status.CANCELLED, "the call was left while it was being opened", urgent=True))
+            self._call.finish(Failure(Status.CANCELLED, "the call was closed while it was being opened", urgent=True))
             self._outgoing.scope.cancel()
 
 
 def contained(error: BaseException, peer: object, log: Logger) -> OrbitError:
-    """Return why a call to ``peer`` has failed, for tasks that make calls for everybody.
+    """Convert an exception from a call to ``peer`` into an :class:`OrbitError`, for shared background tasks.
 
-    What an interceptor has raised reaches the caller of a call as it is. Where there is none it is logged, and only its
-    kind is told. Raises what :mod:`orbit_net._base.aio.user_errors` lets through.
+    Such a task has no caller to receive an interceptor's exception, so it is logged and only its type is passed on.
+    Fatal exceptions propagate (see :mod:`orbit_net._base.aio.user_errors`).
     """
     if isinstance(error, OrbitError):
         return error
     reraise_fatal(error)
-    log.error("a call to %s has failed", peer, exc_info=error)
-    return ConnectError(f"no call to {peer}: an interceptor failed with {type(error).__name__}")
+    log.error("call to %s failed", peer, exc_info=error)
+    return ConnectError(f"call to {peer} failed: an interceptor raised {type(error).__name__}")

@@ -20,7 +20,13 @@ import anyio
 from h2.errors import ErrorCodes
 
 from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of
-from orbit_net._rpc.client.retry.attempt_timeout import TOO_LATE, AttemptTimeout, error_by, final_status, status_by
+from orbit_net._rpc.client.retry.attempt_timeout import (
+    DEADLINE_MESSAGE,
+    AttemptTimeout,
+    error_by,
+    final_status,
+    status_by,
+)
 from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
@@ -337,7 +343,7 @@ class Call:
             stream.reset(ErrorCodes.CANCEL)
             stream.fail(failure)
 
-    def deadline_exceeded(self, message: str = TOO_LATE) -> Failure:
+    def deadline_exceeded(self, message: str = DEADLINE_MESSAGE) -> Failure:
         """Return a DEADLINE_EXCEEDED failure, with the last connection error if the call has no stream."""
         error = self._source.last_error if self.stream is None else None
         if error is not None:

@@ -1,4 +1,4 @@
-"""Reading the load reports of servers (ORCA, gRFC A51)."""
+"""Parsing of ORCA load reports in trailers (gRFC A51)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _codec: Final = Codec()
 
 
 class LoadReader:
-    """Reads the reports of one server, which says the same again for a while."""
+    """Parses one server's load reports, caching the last one because servers often repeat it."""
 
     __slots__ = ("_last", "_report")
 
@@ -28,7 +28,7 @@ class LoadReader:
         self._report: LoadReport | None = None
 
     def read(self, trailers: HeaderBlock) -> LoadReport | None:
-        """Return the report in trailers; None without one, or for one that is broken: the call is none the worse."""
+        """Return the load report in ``trailers``; None if it is absent or malformed."""
         value = trailers.get(_HEADER)
         if value is None:
             return None

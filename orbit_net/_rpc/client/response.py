@@ -1,4 +1,4 @@
-"""What the headers and trailers of a response say: pure reading, remembered with the block.
+"""Parsing of a response's status from its headers and trailers. The result is cached on the header block.
 
 Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*.
 """
@@ -20,31 +20,31 @@ if TYPE_CHECKING:
 
 
 CLOSED: Final = Failure(Status.CANCELLED, "the call was closed", urgent=True)
-"""How a call ends whose caller let it go before its end was told, for whoever still has to do with it."""
+"""The failure of a call that was closed before its status was delivered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a call ended: its status, and the text and details that came with it."""
+    """The status, message and details with which a call ended."""
 
     status: Status
     message: str | None = None
     details: bytes | None = None
 
 
-_FINE: Final = Outcome(Status.OK)
+_OK: Final = Outcome(Status.OK)
 _MISSING: Final = Outcome(Status.UNKNOWN, "the response ended without grpc-status")
 
 
 def refusal_of(error: OrbitError) -> Failure:
-    """Return how a call fails that has no connection: UNAVAILABLE, or the status that came instead of addresses."""
+    """Return the failure of a call without a connection: UNAVAILABLE, or the resolver's status."""
     if isinstance(error, RpcError):
         return Failure(error.status, error.message or "")
     return Failure(Status.UNAVAILABLE, str(error))
 
 
 def error_of(failure: Failure, cause: BaseException | None) -> RpcError:
-    """Return what a call raises that ended by ``failure``: the kind that the system, or grpclib, has for it too."""
+    """Return the exception for ``failure``, of a class that also matches the OS's or grpclib's exception."""
     kind = RpcError
     if failure.status is Status.UNAVAILABLE:
         if cause is not None and isinstance(cause.__cause__, ConnectionRefusedError):
@@ -55,9 +55,9 @@ def error_of(failure: Failure, cause: BaseException | None) -> RpcError:
 
 
 def outcome_of(trailers: HeaderBlock | None, headers: HeaderBlock | None = None) -> Outcome:
-    """Return the outcome of a response that has ended: of its ``trailers``, which may be trailers-only headers.
+    """Return the outcome of an ended response from its ``trailers``, which may be trailers-only headers.
 
-    Without a ``grpc-status`` there the call has failed, whatever ``headers`` contain: the response may be truncated.
+    Without ``grpc-status`` there the call has failed, whatever ``headers`` contain: the response may be truncated.
     """
     if trailers is not None:
         outcome = _read(trailers)
@@ -77,19 +77,18 @@ def _read(block: HeaderBlock) -> Outcome:
 def _read_trailers(block: HeaderBlock) -> Outcome:
     text = block.get(b"grpc-status")
     if text is None:
-        # No gRPC server has answered, but something before it, a proxy say; its HTTP status is all there is
-        # (http-grpc-status-mapping). Real trailers have no :status, so nothing is made of theirs.
+        # The response came from an intermediary, so map its HTTP status (http-grpc-status-mapping). Real trailers have
+        # no :status.
         fault = http_fault(block) if block.pseudo else None
         return _MISSING if fault is None else Outcome(*fault)
     status = STATUS_BY_TEXT.get(text)
     message = block.get(b"grpc-message")
     if status is Status.OK and message is None:
-        return _FINE
+        return _OK
     readable = None if message is None else decode_message(message)
     if status is None:
         number = text.decode("latin-1")
-        # A status of a later gRPC, or of a server that makes up its own: the call has failed, more is not known. The
-        # number is kept in the text, because it is what the other side's logs show.
+        # An unrecognized code is UNKNOWN. Keep the number in the message, to match the server's logs.
         status = STATUS_BY_NUMBER[Status.UNKNOWN.value]
         readable = f"unknown grpc-status {number}" + (f": {readable}" if readable else "")
     return Outcome(status, readable, _details(block))
@@ -100,4 +99,4 @@ def _details(block: HeaderBlock) -> bytes | None:
     try:
         return None if value is None else decode_binary(value)
     except ValueError:
-        return None  # details are an extra: a broken one must not hide the status
+        return None  # malformed details must not hide the status

@@ -1,4 +1,4 @@
-"""The settings of a channel."""
+"""Channel settings."""
 
 from __future__ import annotations
 
@@ -30,19 +30,21 @@ if TYPE_CHECKING:
 
 
 MAX_ATTEMPTS: Final = 5
-"""How many attempts a call may have whatever a policy says, unless the channel allows more (gRFC A6, "maxAttempts")."""
+"""Default cap on a call's attempts, whatever its policy specifies (gRFC A6, "maxAttempts")."""
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetrySettings:
-    """How a channel tries calls again; which calls, the service config says.
+    """Channel-wide limits on retries. The service config specifies which calls are retried.
 
-    ``enabled`` False leaves only the retries of calls that the server cannot have seen. What a call has sent is kept
-    until its response begins, in at most ``call_buffer`` bytes, and ``channel_buffer`` for all calls of the channel
-    together: a call that needs more is not tried again. ``max_attempts`` of one call are allowed at most, the first
-    included, whatever its policy says; hedged calls have five at most. The defaults of 256 KiB, 1 MiB and 5 are those
-    of gRFC A6.
+    Request messages are buffered until the response starts, and a call that exceeds a buffer limit is not retried.
+
+    Args:
+        enabled: False disables retry and hedging policies, leaving only transparent retries.
+        call_buffer: Bytes buffered per call.
+        channel_buffer: Bytes buffered for all calls of the channel.
+        max_attempts: Cap on a retry policy's attempts, including the first. Hedging is always capped at five.
     """
 
     enabled: bool = True
@@ -58,23 +60,27 @@ class RetrySettings:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class ChannelSettings:
-    """Times in seconds, or as :class:`~datetime.timedelta`; sizes in bytes.
+    """Settings of a channel. Durations are seconds or :class:`~datetime.timedelta`, and sizes are bytes.
 
-    ``max_receive_message`` of 4 MiB is gRPC's usual default; ``max_send_message`` has none, because the receiver
-    decides. ``connect_timeout`` of 20 s is the least that gRPC's backoff document allows one attempt. The windows are
-    explained in :class:`orbit_net._rpc.http2.WireSettings`; ``authority`` replaces the target's host in ``:authority``.
-    ``max_header_list`` limits the headers of a response, and its trailers: metadata, status message and details.
-
-    ``compression`` ("gzip" or "deflate") is for the requests of calls that do not choose themselves; there is none by
-    default, because CPU is scarcer than bandwidth inside a cluster. ``accept_compression`` are the encodings that
-    replies may have; the limit for received messages also holds while they are inflated.
-
-    ``idle_timeout`` after the last call has ended the connection is closed, and the next call makes a new one: five
-    minutes keep it over a pause and give it back after the work (None keeps it for ever). ``adaptive_window`` measures
-    the line by PING and lets both windows grow to what it holds, 16 MiB at most (:mod:`orbit_net._rpc.http2.bdp`).
-
-    ``authenticate`` is given each new connection before calls may use it, within ``connect_timeout``; what it raises
-    ends the connection.
+    Args:
+        max_receive_message: Size limit of a response message, also enforced during decompression.
+        max_send_message: Size limit of a request message; None leaves it to the server.
+        connect_timeout: Time limit of one connection attempt.
+        backoff: Delays between connection attempts.
+        stream_window: HTTP/2 receive window of each stream.
+        connection_window: HTTP/2 receive window of the connection.
+        compression: Default request compression, "gzip" or "deflate"; None for none.
+        accept_compression: The encodings accepted in responses.
+        authority: Overrides the ``:authority`` header.
+        user_agent: Overrides the ``user-agent`` header.
+        retry: Channel-wide limits on retries.
+        keepalive: HTTP/2 PING and TCP keepalive.
+        idle_timeout: Time without calls after which a connection is closed; None keeps it open. The next call
+            reconnects.
+        adaptive_window: Grow both windows to the bandwidth-delay product measured by PING, up to 16 MiB.
+        authenticate: Called with each new connection before calls use it, within ``connect_timeout``. An exception
+            closes the connection.
+        max_header_list: Size limit of response headers, and of trailers, including the status message and details.
     """
 
     max_receive_message: int = 4_194_304
@@ -110,7 +116,7 @@ class ChannelSettings:
         self.wire()
 
     def wire(self) -> WireSettings:
-        """Return what the connection announces to the server; checks the sizes."""
+        """Return the HTTP/2 settings that connections announce. Validates the sizes."""
         return WireSettings(
             stream_window=self.stream_window,
             connection_window=self.connection_window,
@@ -119,13 +125,11 @@ class ChannelSettings:
         )
 
     def upkeep(self, *, slower: int = 1) -> UpkeepSettings:
-        """Return the policies of a connection that pings ``slower`` times as seldom as asked for.
+        """Return the timer settings of a connection, with the keepalive interval multiplied by ``slower``.
 
-        Slower is what a server has complained of: it is not asked without calls any more either, which most servers
-        permit once in two hours only.
-
-        ``connect_timeout`` is the limit for the server's SETTINGS. A server may take its time over a call: how long its
-        windows stay shut is the deadline's business, not a limit's.
+        ``slower`` exceeds 1 after a server's ``too_many_pings``. Pings without calls then stop too, since most servers
+        allow only one in two hours. There are no handshake or stall timeouts: ``connect_timeout`` and call deadlines
+        cover those.
         """
         keepalive = self.keepalive
         if slower > 1:

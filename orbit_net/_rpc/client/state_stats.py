@@ -1,4 +1,4 @@
-"""What observers are told of subchannels, balancers and pools. Loaded only where there are some."""
+"""Observer events of subchannels, balancers and pools. Imported only if there are observers."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.pool.breaker import BreakerState
 
 
-def tell_state(target: str, route: str | None, before: Connectivity, after: Connectivity) -> None:
-    """Tell that a subchannel has another state."""
+def emit_state(target: str, route: str | None, before: Connectivity, after: Connectivity) -> None:
+    """Emit a subchannel's state change."""
     if observed.connections is not None:
         observed.connections.tell(SubchannelChanged(target, route or "", before.value, after.value))
 
 
-def tell_breaker(target: str, before: BreakerState, after: BreakerState) -> None:
-    """Tell that a circuit breaker has another state."""
+def emit_breaker(target: str, before: BreakerState, after: BreakerState) -> None:
+    """Emit a circuit breaker's state change."""
     if observed.connections is not None:
         observed.connections.tell(BreakerMoved(target, before.value, after.value))
 
 
-def tell_pool(target: str, *, opened: int = 0, reused: int = 0, closed: int = 0) -> None:
-    """Tell how many connections to an endpoint a pool has opened, used again and closed."""
+def emit_pool(target: str, *, opened: int = 0, reused: int = 0, closed: int = 0) -> None:
+    """Emit an event for each pooled connection that was opened, reused or closed."""
     audience = observed.connections
     if audience is not None:
         kinds = [PoolConnectionOpened] * opened + [PoolConnectionReused] * reused + [PoolConnectionClosed] * closed
@@ -47,10 +47,10 @@ def tell_pool(target: str, *, opened: int = 0, reused: int = 0, closed: int = 0)
             audience.tell(kind(target))
 
 
-def tell_weights(
+def emit_weights(
     target: str, reports: Sequence[ReportedWeight | None], settings: WeightedRoundRobin, now: float
 ) -> None:
-    """Tell how the servers of a channel are weighed, by their ``reports``."""
+    """Emit the backend weights computed from the load ``reports``."""
     if observed.connections is not None:
         weights = tuple(0.0 if one is None else one.now(now, settings) for one in reports)
         stale = sum(one is not None and one.is_stale(now, settings) for one in reports)
@@ -59,14 +59,14 @@ def tell_weights(
         observed.connections.tell(event)
 
 
-def tell_outlier(target: str, address: str, rule: str, spared: str | None) -> None:
-    """Tell of a server that fails more than the others: whether it is ejected, or why it is ``spared``."""
+def emit_outlier(target: str, address: str, rule: str, spared: str | None) -> None:
+    """Emit that an outlier was ejected or, with the reason in ``spared``, that its ejection was skipped."""
     if observed.connections is not None:
         outcome = OutlierSpared(target, address, rule, spared) if spared else OutlierEjected(target, address, rule)
         observed.connections.tell(outcome)
 
 
-def tell_return(target: str, address: str) -> None:
-    """Tell that a server is no longer ejected."""
+def emit_unejected(target: str, address: str) -> None:
+    """Emit that a backend's ejection has ended."""
     if observed.connections is not None:
         observed.connections.tell(OutlierReturned(target, address))

@@ -1,4 +1,4 @@
-"""The base of generated stubs: the four kinds of call."""
+"""The base class of generated stubs, and the objects that their methods return."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Reply = TypeVar("Reply")
 
 @set_module("orbit_net.sync")
 class CallInfo:
-    """What is known of a call: nothing of it waits, and all of it stays when the call is over."""
+    """The metadata, status and peer of a call. They never block, and stay available after the call has ended."""
 
     __slots__ = ("_call",)
 
@@ -44,26 +44,26 @@ class CallInfo:
 
     @property
     def initial_metadata(self) -> Metadata | None:
-        """The metadata of the response headers; None until they arrived."""
+        """The metadata of the response headers; None until they arrive."""
         return self._call.initial_metadata
 
     @property
     def trailing_metadata(self) -> Metadata | None:
-        """The metadata of the trailers; None until they arrived."""
+        """The metadata of the trailers; None until they arrive."""
         return self._call.trailing_metadata
 
     @property
     def status(self) -> Status | None:
-        """How the call ended; None until then."""
+        """The final status of the call; None until it has ended."""
         return self._call.status
 
     @property
     def peer(self) -> Peer | None:
-        """The other end of the connection, that of the last attempt; None until the request was sent."""
+        """The server of the latest attempt; None until the request is sent."""
         return self._call.peer
 
     def cancel(self) -> None:
-        """Cancel the call if it is still open: the server is told, and whoever waits for it gets CANCELLED."""
+        """Cancel the call if it is still open. The server is notified, and pending operations raise CANCELLED."""
         self._call.close()
 
 
@@ -72,10 +72,10 @@ CallFacts = CallInfo
 
 @set_module("orbit_net.client")
 class UnaryCall(CallInfo, Coroutine[Any, Any, Reply], Generic[Reply]):
-    """A call with one reply, which is had by awaiting it, once.
+    """A call with a unary response. Await it once to get the response message.
 
-    It begins when it is awaited, or run as a task: it is a coroutine, as that of an ``async def``. Raises
-    :class:`~orbit_net.errors.RpcError` when the call fails. Cancelling the task cancels the call.
+    It is a coroutine: the call starts when it is awaited or run as a task, and cancelling that task cancels it. Raises
+    :class:`~orbit_net.errors.RpcError` if the call fails.
 
     Example::
 
@@ -94,18 +94,18 @@ class UnaryCall(CallInfo, Coroutine[Any, Any, Reply], Generic[Reply]):
         return self._reply.__await__()
 
     def send(self, value: Any) -> Any:
-        """Take a step, as event loops do."""
+        """Resume the coroutine. Part of the coroutine protocol, for event loops."""
         return self._reply.send(value)
 
     def throw(self, kind: Any, value: BaseException | object = None, trace: TracebackType | None = None) -> Any:
-        """Take a step by an exception, as event loops do."""
+        """Raise an exception inside the coroutine. Part of the coroutine protocol, for event loops."""
         return self._reply.throw(kind) if value is None else self._reply.throw(kind, value, trace)
 
     def close(self) -> None:
-        """Give the call up, whether it has begun or not."""
+        """Close the coroutine, which cancels the call if it has started."""
         self._reply.close()
 
-    if not TYPE_CHECKING:  # which would take any name for an attribute
+    if not TYPE_CHECKING:  # a visible __getattr__ would make type checkers accept any attribute
 
         def __getattr__(self, name: str) -> NoReturn:
             reason = f"a UnaryCall has no attribute {name!r}; if its reply has, 'await' the call first"
@@ -116,22 +116,22 @@ class UnaryCall(CallInfo, Coroutine[Any, Any, Reply], Generic[Reply]):
 
 
 async def reply_to(call: ClientStream[Request, Reply], request: Request) -> Reply:
-    """Make a call of one request and one reply."""
+    """Run a unary-unary call."""
     async with call:
         await call.send_message(request, end=True)
         reply = await call.recv_message()
-    # Outside of the block: leaving it has looked at the status, so a reply whose trailers say INTERNAL is no reply.
-    assert reply is not None  # a call without its one reply has raised
+    # Return after the block, whose exit checks the status: a response followed by an error must raise.
+    assert reply is not None  # a missing reply has raised
     return reply
 
 
-reply_to.__qualname__ = "UnaryCall"  # Python's warning of a call that was never awaited names it
+reply_to.__qualname__ = "UnaryCall"  # shown in Python's "never awaited" warning
 
 
 def mark_as_awaited(methods: Mapping[str, Any]) -> None:
-    """Let ``iscoroutinefunction`` be true of the methods that return a :class:`UnaryCall`.
+    """Make ``iscoroutinefunction`` true for the methods that return a :class:`UnaryCall`.
 
-    :mod:`unittest.mock` asks for it, to make of a stub a mock whose methods can be awaited.
+    :mod:`unittest.mock` relies on it to make the methods of a mocked stub awaitable.
     """
     for method in methods.values():
         if inspect.isfunction(method) and str(method.__annotations__.get("return", "")).startswith("UnaryCall["):
@@ -140,10 +140,10 @@ def mark_as_awaited(methods: Mapping[str, Any]) -> None:
 
 @set_module("orbit_net.client")
 class ResponseStream(CallInfo, Generic[Reply]):
-    """The replies of a call, to be iterated over.
+    """An async iterator over the response messages of a call.
 
-    The request is sent when the iteration begins, or on entering ``async with``. To leave early, use the block, or call
-    :meth:`aclose`: the server is told at once. Raises :class:`~orbit_net.errors.RpcError` when the call fails.
+    The request is sent when iteration starts or ``async with`` is entered. To stop early, exit the block or call
+    :meth:`aclose`, which cancels the call immediately. Raises :class:`~orbit_net.errors.RpcError` if the call fails.
     """
 
     __slots__ = ("_begun", "_request", "_sent")
@@ -155,7 +155,7 @@ class ResponseStream(CallInfo, Generic[Reply]):
         self._sent = False
 
     async def _send(self) -> None:
-        """Send the request; what was cancelled before the message was queued can be repeated."""
+        """Send the request. May be repeated if it was cancelled before the message was queued."""
         self._begun = True
         try:
             await self._call.send_message(self._request, end=True)
@@ -170,7 +170,7 @@ class ResponseStream(CallInfo, Generic[Reply]):
             if not self._sent:
                 await self._send()
             message: Reply | None = await self._call.recv_message()
-        # Not for a cancellation: whoever gave up waiting for a reply may ask for it again.
+        # Cancellation does not close the call: the caller may wait for the message again.
         except Exception:
             self._call.close()
             raise
@@ -198,7 +198,7 @@ class ResponseStream(CallInfo, Generic[Reply]):
         self._call.close()
 
     def __del__(self) -> None:
-        # One that was never iterated over has sent nothing, and its call has no end to be told of.
+        # If iteration never started, nothing was sent and there is no end to report.
         if self._begun:
             self._call.close()
 
@@ -207,10 +207,10 @@ class ResponseStream(CallInfo, Generic[Reply]):
 
 
 class BidiResponseStream(ResponseStream[Reply]):
-    """The replies of a full-duplex call whose requests come from an iterable, while the replies are read.
+    """The response messages of a bidirectional call whose requests come from an iterable.
 
-    The iterable is read by a task of the channel, as far ahead as the server takes messages, and closed when the call
-    is over. What it raises cancels the call, and is raised where the replies are read.
+    A task of the channel consumes the iterable as fast as flow control allows, and closes it when the call ends. An
+    exception from the iterable cancels the call and is raised by this iterator.
     """
 
     __slots__ = ()
@@ -223,7 +223,7 @@ class BidiResponseStream(ResponseStream[Reply]):
         try:
             await self._call.send_request()
         except BaseException:
-            # Half of a call is no use to anybody: its requests have not begun.
+            # The sender has not started, so the call cannot be resumed.
             self._call.close()
             raise
         self._call.start_sender(self._request)
@@ -234,23 +234,23 @@ class BidiResponseStream(ResponseStream[Reply]):
 class CallOptions(TypedDict, total=False):
     """Call options, accepted by :class:`~orbit_net.client.Stub`, its ``with_options()`` and each RPC method.
 
-    What a method is not given, or is given as None, is as the stub says.
+    An option that a call omits or sets to None takes the stub's value.
     """
 
     timeout: Timeout
-    """The call ends after that time, in seconds or as a timedelta; with 0 or less nothing is sent."""
+    """Time limit of the call, in seconds or as a timedelta. With 0 or less the call fails without being sent."""
     deadline: Deadline | None
-    """The call ends then; with ``timeout`` too, by the earlier of the two."""
+    """Absolute deadline of the call. If ``timeout`` is also given, the earlier one applies."""
     metadata: MetadataLike | None
-    """Sent with the request: text, or bytes under keys that end in ``-bin``."""
+    """Request metadata. Values are text, or bytes for keys that end in ``-bin``."""
     compression: str | None
-    """"gzip", "deflate", or "identity" for none."""
+    """Compression of request messages: "gzip", "deflate", or "identity" for none."""
     wait_for_ready: bool | None
-    """Whether to wait instead of fail while no connection can be made; None leaves it to the service config."""
+    """Whether to wait instead of failing while connecting fails. None defers to the service config."""
     retry: bool | RetryPolicy
-    """False makes one attempt; a policy replaces that of the service config."""
+    """False disables the service config's retry or hedging policy. A policy replaces it."""
     hash_key: str | bytes | None
-    """Calls of one key go to one server, if the channel balances by :class:`~orbit_net.client.RingHash`."""
+    """With :class:`~orbit_net.client.RingHash` balancing, calls with the same key go to the same server."""
 
 
 _OPTIONS: Final = frozenset(CallOptions.__annotations__)
@@ -274,9 +274,9 @@ def _option(name: str, default: Any = None) -> DeprecatedMember:
 
 @set_module("orbit_net.client")
 class Stub:
-    """Calls of one service on one channel.
+    """Base class of generated stubs: the client of one service on one channel.
 
-    The options hold for every call that does not say otherwise: :class:`~orbit_net.client.CallOptions`.
+    The keyword arguments are default :class:`~orbit_net.client.CallOptions` for all its calls.
     """
 
     # Hidden from type checkers, because a generated stub may have an rpc with one of these names.
@@ -304,9 +304,9 @@ class Stub:
             self._options["timeout"] = timeout_of(self._options["timeout"])
 
     def with_options(self, **options: Unpack[CallOptions]) -> Self:
-        """Return the stub with other options, to be used for some calls or for one.
+        """Return a copy of the stub with different default call options.
 
-        What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
+        Omitted options keep their values, and None resets one. Raises :class:`TypeError` for an unknown option.
 
         Example::
 
@@ -401,7 +401,7 @@ class Stub:
 
 
 def _given(where: str, options: CallOptions) -> dict[str, Any]:
-    """Return the options that say something."""
+    """Validate the option names, and return the options that are not None."""
     _check(where, options)
     return {name: value for name, value in options.items() if value is not None}
 
@@ -415,7 +415,7 @@ def _check(where: str, options: CallOptions) -> None:
 def check_requests(
     requests: object, request_type: type[Any], kinds: tuple[type[Any], ...] = (AsyncIterable, Iterable)
 ) -> None:
-    """Raise :class:`MessageTypeError` for what is given as the requests of a call, and is of none of ``kinds``."""
-    # One message in the place of a stream is the usual mistake, and nothing has been sent yet.
+    """Raise :class:`MessageTypeError` unless ``requests`` is an instance of one of ``kinds``."""
+    # Catches a single message passed instead of an iterable, before anything is sent.
     if not isinstance(requests, kinds):
         raise MessageTypeError(f"an iterable of {request_type.__name__}", type(requests).__name__)

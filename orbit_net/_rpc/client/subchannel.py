@@ -1,10 +1,12 @@
-"""The connection to one endpoint: connect when needed, once, with backoff; calls wait in order for a free stream.
+"""The subchannel: a lazily opened connection to one endpoint, with backoff and a FIFO queue of calls.
+
+::
 
     IDLE ──call──▶ CONNECTING ──SETTINGS──▶ READY ──GOAWAY, loss──▶ IDLE
-                     ▲    └──failure──▶ TRANSIENT_FAILURE ──backoff over──▶ IDLE, or CONNECTING if calls wait
+                       └──failure──▶ TRANSIENT_FAILURE ──backoff ends──▶ IDLE, or CONNECTING if calls wait
 
-A GOAWAY makes room for a new connection at once, while the old one finishes its calls. Of several addresses the first
-that answers with SETTINGS is used (:mod:`orbit_net._rpc.client.dialer`).
+After GOAWAY a new connection may open immediately, while the old one finishes its calls. Several addresses are raced
+(:mod:`orbit_net._rpc.client.dialer`).
 """
 
 from __future__ import annotations
@@ -37,27 +39,37 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
 
 
-_FAREWELLS: Final = 3
-"""How often in a row a server may send GOAWAY on a connection that was just made, before that is a failure.
+_MAX_EARLY_GOAWAYS: Final = 3
+"""Consecutive GOAWAYs on new connections that are retried without backoff.
 
-It drained while the connection waited to be accepted; another server, or its successor, answers the next attempt.
+Such a server started draining while the connection was in its backlog; its successor accepts the next one.
 """
 
 
 @set_module("orbit_net.client")
 @renamed_keywords(ways="routes")
 class Subchannel:
-    """At most one usable connection, and the calls that wait for it.
+    """At most one usable connection to an endpoint, and the calls that wait for a stream on it.
 
-    ``connector`` opens the byte stream; or ``routes`` gives several of them, which are raced, anew for each attempt.
-    The connection is closed when there were no calls for a while, and pings less often after a server has complained.
-    ``observers`` are called with the subchannel after each change of ``state`` and must not block; ``last_error`` says
-    why the last attempt to connect has failed, None once one has succeeded; ``counters`` is the sum over the
-    connections that have ended, None before the first; ``rested``: the last one was closed because it had no calls.
+    Args:
+        connector: Opens the byte stream, unless ``routes`` is given.
+        name: Identifies the endpoint in logs and errors.
+        settings: The channel's settings.
+        random: Random number generator for backoff jitter.
+        routes: Returns the addresses to race. Called for each connection attempt.
+        attempt_delay: Seconds between the starts of raced attempts.
+        observer: Called with the subchannel after each state change. Must not block.
+
+    Attributes:
+        last_error: Why the last connection attempt failed; None after a success.
+        counters: Traffic totals of the connections that have ended; None before the first.
+        rested: Whether the last connection was closed by the idle timeout.
     """
 
     __slots__ = (
         "__weakref__",
+        "_backoff",
+        "_backoff_earliest",
         "_connections",
         "_connector",
         "_current",
@@ -65,8 +77,6 @@ class Subchannel:
         "_ended",
         "_failures",
         "_name",
-        "_pause",
-        "_pause_least",
         "_queue",
         "_random",
         "_scope",
@@ -106,7 +116,7 @@ class Subchannel:
         self.rested = False
         self.routes = routes
         self.route: str | None = None
-        """The name of the route that the current connection took, where there were several."""
+        """The address that won the race for the current connection."""
         self._state = Connectivity.IDLE
         self._connector = connector
         self._name = name
@@ -117,25 +127,25 @@ class Subchannel:
         self._failures = 0
         self._tasks: Tasks | None = None
         self._scope: anyio.CancelScope | None = None
-        self._pause: anyio.CancelScope | None = None
-        self._pause_least = 0.0
+        self._backoff: anyio.CancelScope | None = None
+        self._backoff_earliest = 0.0
         self._current: Connection | None = None
         self._connections: dict[Connection, None] = {}
         self._ended = Signal()
         self._queue: OrderedDict[PendingCall, None] = OrderedDict()
 
     def start(self, tasks: Tasks) -> None:
-        """Name the task group that connections run in; nothing is connected yet."""
+        """Set the task group in which connections run. Does not connect."""
         self._tasks = tasks
 
     @property
     def name(self) -> str:
-        """Where it connects to."""
+        """The name of the endpoint."""
         return self._name
 
     @property
     def state(self) -> Connectivity:
-        """Whether there is a connection."""
+        """The subchannel's connectivity state."""
         return self._state
 
     @state.setter
@@ -143,20 +153,20 @@ class Subchannel:
         if state is not self._state:
             before, self._state = self._state, state
             if observed.connections is not None:
-                from orbit_net._rpc.client.state_stats import tell_state  # noqa: PLC0415 - few observe
+                from orbit_net._rpc.client.state_stats import emit_state  # noqa: PLC0415 - lazy import
 
-                tell_state(self.name, self.route, before, state)
+                emit_state(self.name, self.route, before, state)
             for observer in self.observers:
                 observer(self)
 
     @property
     def connections(self) -> tuple[Connection, ...]:
-        """Those that have not ended."""
+        """The connections that are open or draining."""
         return tuple(self._connections)
 
     @property
     def capacity(self) -> int | None:
-        """How many calls the server takes at a time on the connection; None while there is no connection."""
+        """The server's limit on concurrent streams; None without a connection."""
         return None if self._current is None else self._current.wire.peer.max_concurrent_streams
 
     @property
@@ -166,32 +176,32 @@ class Subchannel:
 
     @property
     def active(self) -> int:
-        """How many calls are open on the connection or wait for a stream."""
+        """The number of calls that are open on the current connection or queued."""
         return len(self._queue) + (0 if self._current is None else self._current.open_streams)
 
     @property
     def waiting(self) -> int:
-        """How many calls wait for a stream."""
+        """The number of calls queued for a stream."""
         return len(self._queue)
 
     @property
     def queue(self) -> tuple[PendingCall, ...]:
-        """The calls that wait for a stream, in their order."""
+        """The calls queued for a stream, oldest first."""
         return tuple(self._queue)
 
     @property
     def streams(self) -> int:
-        """How many calls are open, also on connections that take no new ones."""
+        """The number of open streams, including those on draining connections."""
         return sum(connection.open_streams for connection in self._connections)
 
     @property
     def lives(self) -> bool:
-        """Whether any connection is open or ending."""
+        """Whether any connection is open or draining."""
         return bool(self._connections)
 
     @property
     def subchannels(self) -> tuple[Subchannel, ...]:
-        """The subchannel itself, as the only one."""
+        """A tuple of just this subchannel, matching the balancer's interface."""
         return (self,)
 
     @property
@@ -201,9 +211,9 @@ class Subchannel:
     # --- calls -----------------------------------------------------------------------------------
 
     def submit(self, call: PendingCall) -> None:
-        """Give ``call`` a stream now, or as soon as there is one, or refuse it."""
+        """Give ``call`` a stream now or when one is free, or refuse it."""
         current = self._current
-        # Not past those that wait: the stream that is free now is the one that the first of them has waited for.
+        # Do not overtake queued calls.
         if current is not None and not self._queue and current.can_open:
             call.begin(current)
             return
@@ -219,7 +229,7 @@ class Subchannel:
                 self._connect()
 
     def withdraw(self, call: PendingCall) -> None:
-        """Take a waiting call out of the queue; no effect when it is not in it."""
+        """Remove ``call`` from the queue, if it is there."""
         self._queue.pop(call, None)
 
     def _serve_queue(self) -> None:
@@ -230,35 +240,35 @@ class Subchannel:
 
     def _refuse_queued(self, error: OrbitError, *, everyone: bool = False) -> None:
         for call in [call for call in self._queue if everyone or not call.wait_for_ready]:
-            if call in self._queue:  # the refusal of another one may have taken it out
+            if call in self._queue:  # refusing an earlier call may have withdrawn it
                 del self._queue[call]
                 call.refuse(error)
 
     # --- connections -----------------------------------------------------------------------------
 
     def connect(self) -> None:
-        """Begin to connect, if there is no connection and none under way, and no backoff."""
+        """Start connecting if the subchannel is IDLE."""
         if self.state is Connectivity.IDLE and self._tasks is not None:
             self._connect()
 
     def demand(self) -> bool:
-        """Have the delay before the next attempt end as soon as a call may end it; whether it is over now."""
-        return self._settings.backoff.on_demand is not None and self._cut_pause(self._pause_least)
+        """Shorten the backoff as far as ``BackoffPolicy.on_demand`` allows. Return whether that ended it."""
+        return self._settings.backoff.on_demand is not None and self._shorten_backoff(self._backoff_earliest)
 
     def connect_now(self) -> None:
-        """Begin to connect, if there is no connection and none under way; a delay before that is cut short."""
+        """Start connecting if there is no connection or attempt, skipping any current backoff."""
         self.connect()
-        self._cut_pause(0.0)
+        self._shorten_backoff(0.0)
 
-    def _cut_pause(self, until: float) -> bool:
-        if self._pause is None:
+    def _shorten_backoff(self, deadline: float) -> bool:
+        if self._backoff is None:
             return False
         now = anyio.current_time()
-        self._pause.deadline = min(self._pause.deadline, max(until, now))
-        if until > now:
+        self._backoff.deadline = min(self._backoff.deadline, max(deadline, now))
+        if deadline > now:
             return False
-        self._pause = None
-        self.state = Connectivity.CONNECTING  # what is asked for from now on waits for the attempt
+        self._backoff = None
+        self.state = Connectivity.CONNECTING  # new calls now wait for the attempt instead of failing
         return True
 
     def _connect(self) -> None:
@@ -269,41 +279,41 @@ class Subchannel:
 
     async def _attempts(self) -> None:
         with anyio.CancelScope() as self._scope:
-            farewells = 0
+            goaways = 0
             while not self._closed:
                 self.state = Connectivity.CONNECTING
                 started = anyio.current_time()
                 error = await self._attempt()
                 if error is None or self._closed:
                     return
-                if isinstance(error, ClosedBeforeUse) and farewells < _FAREWELLS:
-                    farewells += 1
+                if isinstance(error, ClosedBeforeUse) and goaways < _MAX_EARLY_GOAWAYS:
+                    goaways += 1
                     continue
-                farewells = 0
+                goaways = 0
                 if not await self._back_off(started, error):
                     return
 
     async def _back_off(self, started: float, error: OrbitError) -> bool:
-        """Wait until the next attempt is due; whether somebody waits for it."""
+        """Wait out the backoff. Return whether another attempt should follow."""
         self._failures += 1
         self.last_error = error
         self.state = Connectivity.TRANSIENT_FAILURE
         delay = self._settings.backoff.delay(self._failures, self._random)
         self._dialer.note_failure(error, delay)
         self._refuse_queued(error)
-        # From the beginning of the attempt (gRPC's connection-backoff.md): one that took 20 seconds to fail has waited.
-        with anyio.CancelScope(deadline=started + delay) as self._pause:
-            self._pause_least = started + (self._settings.backoff.on_demand or 0.0)
+        # The delay counts from the start of the attempt (gRPC's connection-backoff.md).
+        with anyio.CancelScope(deadline=started + delay) as self._backoff:
+            self._backoff_earliest = started + (self._settings.backoff.on_demand or 0.0)
             await anyio.sleep_forever()
-        self._pause = None
-        # Without anybody who waits the channel goes back to IDLE: it does not knock at a server that nobody calls.
+        self._backoff = None
+        # With no call waiting, go IDLE instead of reconnecting forever.
         if self._queue or self._closed or self.state is Connectivity.CONNECTING:
             return True
         self.state = Connectivity.IDLE
         return False
 
     async def _attempt(self) -> OrbitError | None:
-        """Make one connection and wait for its SETTINGS; return what went wrong, or None."""
+        """Open one connection and wait for its SETTINGS. Return the error, or None on success."""
         assert self._tasks is not None
         try:
             if self.routes is not None:
@@ -316,7 +326,7 @@ class Subchannel:
         except NetworkError as error:
             return error
         except TimeoutError:
-            return ConnectError(f"no address of {self._name} within {self._settings.connect_timeout:g} s")
+            return ConnectError(f"resolving {self._name} timed out after {self._settings.connect_timeout:g} s")
         except BaseException as error:  # noqa: BLE001 - the calls that wait for this attempt must fail
             reraise_fatal(error)
             return ConnectError(f"cannot connect to {self._name}: {shown(error)}")
@@ -346,21 +356,20 @@ class Subchannel:
             self._slow_keepalive(connection)
 
     def _slow_keepalive(self, connection: Connection) -> None:
-        """Ask half as often, on all later connections of the channel, if the server complained (gRFC A8)."""
+        """Double the keepalive interval of later connections after ``too_many_pings`` (gRFC A8)."""
         if connection.pinged_too_often:
             connection.pinged_too_often = False
             self._slower *= 2
 
     def _on_change(self) -> None:
-        """Look at the current connection again: it has room, or is going away, or is gone."""
+        """Handle a change of the current connection: a free stream, GOAWAY or loss."""
         current = self._current
         if current is not None and not current.usable:
-            # GOAWAY, or lost. The connection goes on in its own task to the end of its calls, or is gone; those that
-            # wait here have not begun, so another connection is made for them, and for nobody else.
+            # The old connection drains in its own task. Reconnect only if calls are queued.
             self._slow_keepalive(current)
             self._current = None
             if self.state is Connectivity.READY:
-                # No error and no GOAWAY: it was our own idle timeout that has closed it.
+                # Neither an error nor GOAWAY: our idle timeout closed it.
                 self.rested = current.error is None and current.wire.goaway_received is None
                 self.state = Connectivity.IDLE
                 if self._queue:
@@ -369,13 +378,13 @@ class Subchannel:
             self._serve_queue()
 
     def close(self) -> None:
-        """Refuse what waits, fail what is open, say GOAWAY; the connections end by themselves soon after."""
+        """Fail queued and open calls and send GOAWAY. Does not wait for the connections to end."""
         self._stop()
         for connection in list(self._connections):
             connection.close("the channel was closed")
 
     def retire(self) -> None:
-        """Take no more calls; the connection closes when those that are open have ended."""
+        """Reject queued and new calls, and close each connection once its open calls have finished."""
         self._stop()
         for connection in list(self._connections):
             self._retire(connection)
@@ -388,7 +397,7 @@ class Subchannel:
             self._scope.cancel()
 
     def leave(self) -> None:
-        """Make another connection when a call needs one; the current one finishes its calls."""
+        """Drain the current connection. Further calls use a new one."""
         current, self._current = self._current, None
         if current is not None:
             self._retire(current)
@@ -401,13 +410,13 @@ class Subchannel:
         def close_when_idle() -> None:
             if not connection.open_streams and connection.lives:
                 connection.on_change = None
-                connection.close("no more calls are sent to this address")
+                connection.close("the address is no longer in use")
 
         connection.on_change = close_when_idle
         close_when_idle()
 
     async def wait_idle(self) -> None:
-        """Wait until no connection is open or ending."""
+        """Wait until no connection is open or draining."""
         while self._connections:
             await self._ended.wait()
 

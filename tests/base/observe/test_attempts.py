@@ -129,4 +129,4 @@ async def test_fields_that_cannot_be_sent(field, caplog, monkeypatch):
         with observe(add, AttemptStarted):
             assert await stub.unary(b"x") == (b"traceparent" if len(repr(field)) < 1_000 else b"")
     [record] = caplog.records
-    assert record.getMessage().startswith("a header field of an observer was left out: ")
+    assert record.getMessage().startswith("dropped a header added by an observer: ")

@@ -244,7 +244,7 @@ async def test_a_call_that_nobody_closes():
             gc.collect()
             await until(lambda: witness.of(CallEnded))
             [end] = witness.of(CallEnded)
-            assert (end.status, end.message) == (Status.CANCELLED, "the call was dropped before its end")
+            assert (end.status, end.message) == (Status.CANCELLED, "the call was garbage-collected before it ended")
             assert (end.sent_bytes, end.received_bytes) == (1, 1)
         await told(witness)
 

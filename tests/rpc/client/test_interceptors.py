@@ -84,7 +84,7 @@ async def test_metadata_and_deadline_can_be_changed():
         call.metadata["x-bin"] = b"\xff"
         call.deadline = Deadline.from_timeout(600)
         await proceed(call)
-        with pytest.raises(LocalProtocolError, match="until the call is sent"):
+        with pytest.raises(LocalProtocolError, match="deadline"):
             call.deadline = Deadline.from_timeout(1)
         seen.append((call.peer is not None, repr(call)))
 
@@ -162,7 +162,7 @@ async def test_an_interceptor_that_neither_goes_on_nor_refuses():
         await checkpoint()
 
     async with in_memory(interceptors=[idle]) as (_, channel, stub):
-        with pytest.raises(RpcError, match="neither went on nor refused") as caught:
+        with pytest.raises(RpcError, match="without calling next") as caught:
             await stub.unary(b"")
         assert caught.value.status is Status.INTERNAL
         assert not connections_of(channel)

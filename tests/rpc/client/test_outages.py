@@ -167,7 +167,7 @@ async def test_a_node_is_looked_for_by_what_the_next_call_takes():
 
 async def test_how_often_a_node_is_looked_for():
     """Once in an isolation, and no more when nobody has called for a while: it may be gone for good."""
-    assert probe_module.INTEREST == 600.0
+    assert probe_module.MAX_UNUSED == 600.0
     async with node() as there, pooled(there) as (pool, stub):
         await there.leave()
         await open_circuit(pool, stub)
@@ -175,7 +175,7 @@ async def test_how_often_a_node_is_looked_for():
             before = len(there.network.connects)
             await anyio.sleep(50)
             assert len(there.network.connects) - before == pytest.approx(50 / DEFAULT.isolation, abs=2)
-        await anyio.sleep(probe_module.INTEREST)
+        await anyio.sleep(probe_module.MAX_UNUSED)
         before = len(there.network.connects)
         await anyio.sleep(3_600)
         assert len(there.network.connects) == before

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._rpc.client.pool.plan import Plan, Standing, plan
+from orbit_net._rpc.client.pool.plan import ConnectionLoad, Plan, plan
 from orbit_net._rpc.client.pool.traffic import ByteCount, EndpointTraffic
 from orbit_net.client import CallTally
 from orbit_net.status import Status
@@ -12,7 +12,7 @@ HOUR = 3_600.0
 
 def one(active, capacity=2, created=0.0, last_used=0.0):
     """Return a connection."""
-    return Standing(active, capacity, created, last_used)
+    return ConnectionLoad(active, capacity, created, last_used)
 
 
 @pytest.mark.parametrize(

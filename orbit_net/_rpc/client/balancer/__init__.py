@@ -1,4 +1,4 @@
-"""Choosing a backend for each call: pure decisions, and what they decide over."""
+"""Client-side load balancing."""
 
 from typing import TYPE_CHECKING
 

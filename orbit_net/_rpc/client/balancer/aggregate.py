@@ -1,4 +1,4 @@
-"""The state of a channel, from those of its backends (gRPC *load-balancing*, gRFC A42 for rings)."""
+"""Aggregation of backend states into the channel's state (gRPC *load-balancing*; gRFC A42 for ring hash)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def aggregate(counts: Mapping[Connectivity, int]) -> Connectivity:
-    """Return the best of the states, of which ``counts`` says how many backends are in each; none is a failure."""
+    """Return the best state that any backend is in; TRANSIENT_FAILURE if there are no backends."""
     for state in (Connectivity.READY, Connectivity.CONNECTING, Connectivity.IDLE):
         if counts.get(state):
             return state
@@ -19,13 +19,13 @@ def aggregate(counts: Mapping[Connectivity, int]) -> Connectivity:
 
 
 def aggregate_ring(counts: Mapping[Connectivity, int]) -> Connectivity:
-    """Return the state of a ring: two failures are one, because most keys would meet with it (gRFC A42)."""
+    """Return the state for ring hash, where two failing backends and none READY are a failure (gRFC A42)."""
     failing, connecting = counts.get(Connectivity.TRANSIENT_FAILURE, 0), counts.get(Connectivity.CONNECTING, 0)
     if counts.get(Connectivity.READY):
         return Connectivity.READY
     if failing >= 2:
         return Connectivity.TRANSIENT_FAILURE
-    # gRFC A42: one failure among several is not yet one of the channel, since calls go past that host on the ring.
+    # One failure among several backends is not yet the channel's, since picks skip that backend.
     if connecting or (failing == 1 and sum(counts.values()) > 1):
         return Connectivity.CONNECTING
     return Connectivity.IDLE if counts.get(Connectivity.IDLE) else Connectivity.TRANSIENT_FAILURE

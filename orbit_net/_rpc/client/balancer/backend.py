@@ -1,4 +1,4 @@
-"""One endpoint as a balancer sees it: its connection, its health, and how its calls go."""
+"""A balancer's backends: each endpoint's subchannel, health, load reports and outlier record."""
 
 from __future__ import annotations
 
@@ -33,13 +33,14 @@ if TYPE_CHECKING:
 
 
 class Backend:
-    """A subchannel, and what keeps it from being picked though it is connected.
+    """A subchannel with its health and ejection status.
 
-    ``healthy`` is what the server says of itself: None while it has not, True also where it is not asked. ``ejected``
-    says whether outlier detection leaves it out. :attr:`state` is what policies go by; it stays TRANSIENT_FAILURE from
-    a failure until there is a connection (gRFC A61, "sticky"), so that a channel whose servers are all gone says so.
-    ``on_connection`` is called when the connection has another state, ``on_state`` with the state before when
-    :attr:`state` is another one. Neither may block.
+    ``healthy`` is the health check's result: None while it is pending, True if checking is disabled. ``ejected`` is set
+    by outlier detection. Policies use :attr:`state`, which combines them and stays TRANSIENT_FAILURE from a failure
+    until the next connection (gRFC A61, "sticky").
+
+    ``on_connection`` is called when the subchannel's state changes, and ``on_state``, with the previous value, when
+    :attr:`state` does. Neither may block.
     """
 
     __slots__ = (
@@ -70,19 +71,19 @@ class Backend:
         self.key = key
         self.endpoint = endpoint
         self.subchannel: Subchannel
-        """Set at once by the maker, which needs the backend to ask for one."""
+        """Set right after construction, because taking it from the pool requires this backend's callback."""
         self.name = endpoint.name
         self.state = Connectivity.IDLE
         self.healthy: bool | None = True
         self.ejected = False
         self.record: Record | None = None
         self.metrics: WeightedRoundRobin | None = None
-        """How reports in trailers count; None where nobody reads them."""
+        """The settings for load reports; None if they are not used."""
         self.reported: ReportedWeight | None = None
         self.scope: anyio.CancelScope | None = None
-        """Of the tasks that belong to the connection of the moment."""
+        """The cancel scope of the current connection's health and load streams."""
         self.failing = False
-        """Whether it has failed, and was not connected since."""
+        """Whether connecting has failed since the last successful connection."""
         self._on_connection = on_connection
         self._on_state = on_state
         self._reader: LoadReader | None = None
@@ -94,39 +95,39 @@ class Backend:
 
     @property
     def health_pending(self) -> bool:
-        """Whether it is connected, and is not READY because it has not said yet whether it is healthy."""
+        """Whether the backend is connected but still waiting for its first health response."""
         known = self.state in (Connectivity.READY, Connectivity.TRANSIENT_FAILURE)
         return not known and self.subchannel.state is Connectivity.READY
 
     @property
     def watched(self) -> bool:
-        """Whether the ends of its calls say something that is wanted."""
+        """Whether call results are needed, for outlier detection or per-call load reports."""
         return self.record is not None or (self.metrics is not None and not self.metrics.out_of_band)
 
     @property
     def reason(self) -> str:
-        """Why it cannot be picked."""
+        """The reason why the backend cannot be picked."""
         if self.subchannel.last_error is not None:
             return str(self.subchannel.last_error)
         if self.healthy is False:
-            return f"{self.name} says that it is not serving"
+            return f"{self.name} reports that it is not serving"
         return f"{self.name} is ejected" if self.ejected else f"{self.name} is {self.state.value}"
 
     def connect(self) -> None:
-        """Begin to connect. Does not wait."""
+        """Start connecting. Does not wait."""
         self.subchannel.connect()
 
     def on_connection(self, _: Subchannel) -> None:
-        """Take notice that the connection has another state: the observer of the subchannel."""
+        """Handle a state change of the subchannel."""
         self._on_connection(self)
 
     def update_health(self, healthy: bool | None) -> None:
-        """Take notice of what the server says of itself."""
+        """Record the result of the health check."""
         self.healthy = healthy
         self.update_state()
 
     def update_state(self) -> None:
-        """Find out the state, and tell of another one."""
+        """Recompute :attr:`state`, and report a change."""
         state = self._state_by(self.subchannel.state)
         if state is not self.state:
             before, self.state = self.state, state
@@ -138,22 +139,21 @@ class Backend:
             if self.ejected or self.healthy is False:
                 return Connectivity.TRANSIENT_FAILURE
             return state if self.healthy else Connectivity.CONNECTING
-        # One that is shut down belongs to a pool that was closed under the channel.
+        # SHUTDOWN means that a shared subchannel pool was closed before the channel.
         if state in (Connectivity.TRANSIENT_FAILURE, Connectivity.SHUTDOWN):
             self.failing = True
-        # CONNECTING after a failure is no better than the failure: calls would wait for it, and the channel would seem
-        # to be on its way for as long as its servers are gone.
+        # Sticky failure: otherwise a channel whose servers are all down would look CONNECTING, and calls would wait.
         return Connectivity.TRANSIENT_FAILURE if self.failing else state
 
     def released(self, stream: Stream) -> None:
-        """Count how a call has ended, and read the report in its trailers."""
+        """Count a finished call's result, and read the load report in its trailers."""
         trailers = stream.trailers
         if self.record is not None:
             failure = stream.failure
             if stream.ended:
                 self.record.count(ok=outcome_of(trailers, stream.headers).status is Status.OK)
             elif failure is not None and failure.status is not Status.CANCELLED:
-                # A call that its caller left says nothing of the server.
+                # Cancelled calls are not counted against the server.
                 self.record.count(ok=False)
         if self.metrics is not None and trailers is not None and not self.metrics.out_of_band:
             if self._reader is None:
@@ -163,13 +163,12 @@ class Backend:
                 self.report(report, self.metrics)
 
     def report(self, report: LoadReport, settings: WeightedRoundRobin) -> None:
-        """Take notice of a report of the server."""
+        """Record a load report from the server."""
         if self.reported is None:
             self.reported = ReportedWeight()
         self.reported.report(
             anyio.current_time(),
-            # gRFC A58: what the application says of itself comes before the CPU, which is idle in a server that waits
-            # for a database.
+            # Application utilization takes precedence over CPU utilization (gRFC A58).
             utilization=report.application_utilization or report.cpu_utilization,
             qps=report.rps_fractional,
             eps=report.eps,
@@ -193,16 +192,15 @@ class Backend:
 
 
 _REASONS = 3
-"""Backends that an error speaks of."""
+"""The number of backends whose failure reasons an error message includes."""
 _SHOWN = 16
-"""Backends that a text shows one by one."""
+"""The number of backends that ``repr`` lists."""
 
 
 class Backends:
-    """The backends by what they connect to, in the order of the resolver, and how many are in each state.
+    """A balancer's backends in resolver order, and the number in each state.
 
-    When they are ``merged``, all endpoints together are the one backend, whose connection goes to the first address
-    that answers.
+    For pick first, all endpoints are merged into one backend that races their addresses.
     """
 
     def __init__(
@@ -239,30 +237,30 @@ class Backends:
         return self._by_key.get(backend.key) is backend
 
     def demand(self) -> None:
-        """Have each connect soon, as a call wants it to that found none."""
+        """Shorten each backend's reconnect backoff, because a call found none ready."""
         for backend in list(self):
             backend.subchannel.demand()
 
     @property
     def failed(self) -> bool:
-        """Whether none of them may yet take a call."""
+        """Whether every backend is in TRANSIENT_FAILURE."""
         return self.counts.get(Connectivity.TRANSIENT_FAILURE, 0) == len(self._by_key)
 
     @property
     def ready(self) -> list[Backend]:
-        """Those that can be picked."""
+        """The backends that are READY."""
         return [backend for backend in self if backend.state is Connectivity.READY]
 
     def renew(self, endpoints: Sequence[ResolvedEndpoint]) -> list[Backend]:
-        """Have a backend for each endpoint; return those that are no longer there, to be given back."""
+        """Keep one backend per endpoint. Return the removed backends, which the caller must release."""
         make = self._subchannel
         return self._keep({self._connectors.key(one): (one, partial(make, one)) for one in endpoints})
 
     def merge(self, endpoints: Sequence[ResolvedEndpoint], name: str, settings: PickFirst) -> list[Backend]:
-        """Have one backend for all endpoints, called ``name``; a connection stays if its address is among them."""
+        """Keep one backend, ``name``, for all endpoints. Return the removed backends."""
         if settings.shuffle:
             endpoints = list(endpoints)
-            # gRFC A62: a thousand clients with one list would otherwise all go to its first address.
+            # Spreads clients that share one address list (gRFC A62).
             self._random.shuffle(endpoints)
         self._merged = endpoints
         names = {str(address): address for endpoint in endpoints for address in endpoint.addresses}
@@ -270,8 +268,7 @@ class Backends:
         key = ("merged", id(self))
         dropped = self._keep({key: (whole, partial(self._racing, name, settings.attempt_delay))})
         subchannel = self._by_key[key].subchannel
-        # The key is the same whatever the addresses are, so the subchannel stays, and with it a connection to an
-        # address that is still listed. One to any other finishes its calls while the next is made.
+        # The subchannel survives address updates. Drain its connection only if its address was removed.
         if subchannel.route is not None and subchannel.route not in names:
             subchannel.leave()
         return dropped
@@ -283,7 +280,7 @@ class Backends:
             if backend is None:
                 backend = Backend(key, endpoint, self._on_connection, self._on_state)
                 backend.subchannel = self._pool.take(key, make, backend.on_connection)
-            # The key has the addresses and not the weight: a resolver that only weighs otherwise costs no connection.
+            # The key excludes the weight, so a weight change keeps the connection.
             backend.endpoint = endpoint
             self._by_key[key] = backend
         self.count()
@@ -311,31 +308,31 @@ class Backends:
             routes=routes if several else None,
         )
 
-    def give_back(self, backend: Backend) -> None:
-        """Let go of the connection of a backend that is no longer there."""
+    def release(self, backend: Backend) -> None:
+        """Release the subchannel of a removed backend."""
         if backend.ejected and observed.connections is not None:
-            from orbit_net._rpc.client.state_stats import tell_return  # noqa: PLC0415 - few observe
+            from orbit_net._rpc.client.state_stats import emit_unejected  # noqa: PLC0415 - lazy import
 
-            tell_return(self._target, backend.name)
+            emit_unejected(self._target, backend.name)
         self._pool.give_back(backend.key, backend.on_connection)
 
     def count(self) -> None:
-        """Count the states anew."""
+        """Recount the backends in each state."""
         self.counts = {}
         for backend in self:
             self.counts[backend.state] = self.counts.get(backend.state, 0) + 1
 
     def changed(self, backend: Backend, before: Connectivity) -> None:
-        """Take notice that a backend has another state."""
-        # Counted along, and not anew: thousands of backends may connect at once, and each brings several changes.
+        """Update the counts after a backend's state change."""
+        # Incremental, because thousands of backends may change state together.
         self.counts[before] = self.counts.get(before, 0) - 1
         self.counts[backend.state] = self.counts.get(backend.state, 0) + 1
 
     def configure(self, metrics: WeightedRoundRobin | None, detection: OutlierDetection | None) -> None:
-        """Have reports in trailers read as ``metrics`` says, and calls counted for ``detection``; None: not."""
+        """Apply the settings for load reports and outlier detection. None disables either."""
         if detection is None:
             self._outliers = None
-        # The same settings again, as with each update of the addresses: who is ejected stays so.
+        # With unchanged settings, as on every address update, ejections are kept.
         elif self._outliers is None or self._outliers.settings != detection:
             self._outliers = Outliers(detection)
         self._weighted = metrics
@@ -347,34 +344,34 @@ class Backends:
             backend.record = None if outliers is None else outliers.records[backend]
 
     def sweep(self, now: float) -> None:
-        """Judge the calls since the last time, and leave out, or take back, whom outlier detection says (gRFC A50)."""
+        """Run one outlier detection interval: eject and uneject backends (gRFC A50)."""
         outliers = self._outliers
         if outliers is None:
             return
         changed = outliers.sweep(now, self._random)
         if observed.connections is not None and (changed or outliers.found):
-            from orbit_net._rpc.client.state_stats import tell_outlier, tell_return  # noqa: PLC0415 - few observe
+            from orbit_net._rpc.client.state_stats import emit_outlier, emit_unejected  # noqa: PLC0415 - lazy import
 
             names = {id(record): backend.name for backend, record in outliers.records.items()}
             for record, rule, spared in outliers.found:
-                tell_outlier(self._target, names[id(record)], rule, spared)
+                emit_outlier(self._target, names[id(record)], rule, spared)
             for backend in changed:
                 if not outliers.is_ejected(backend):
-                    tell_return(self._target, backend.name)
+                    emit_unejected(self._target, backend.name)
         for backend in changed:
             backend.ejected = outliers.is_ejected(backend)
             backend.update_state()
 
-    def tell_weights(self, now: float) -> None:
-        """Tell observers what those that can be picked are weighed by, if it is their own reports."""
+    def emit_weights(self, now: float) -> None:
+        """Emit the weights of the READY backends, if load reports are in use."""
         if observed.connections is not None and self._weighted is not None:
-            from orbit_net._rpc.client.state_stats import tell_weights  # noqa: PLC0415 - few observe
+            from orbit_net._rpc.client.state_stats import emit_weights  # noqa: PLC0415 - lazy import
 
-            tell_weights(self._target, [backend.reported for backend in self.ready], self._weighted, now)
+            emit_weights(self._target, [backend.reported for backend in self.ready], self._weighted, now)
 
     @property
     def last_error(self) -> ConnectError | None:
-        """Why none of them can be picked, with the reasons of the first ones; None while one can."""
+        """An error with the first few backends' reasons for not being ready; None if one is READY."""
         if self.counts.get(Connectivity.READY):
             return None
         reasons = dict.fromkeys(backend.reason for backend in islice(self, _REASONS))

@@ -1,11 +1,14 @@
-"""Puts each call of a channel on one of many connections.
+"""The load balancer: assigns each call of a channel to one of several backends.
+
+::
 
     resolver ──endpoints──▶ backends ──READY──▶ policy ──pick──▶ subchannel ──▶ stream
 
-A call without a backend waits here, in order, or is refused when all backends fail. A call whose backend has no free
-stream waits there, and comes back when that backend is lost. Nothing here waits: everything is decided in the task of
-whoever brings the call or the news, and tasks of their own keep the time, ask the resolver, and ask servers for their
-health and load.
+A call waits in at most one queue. Without a backend it waits in the :class:`PickQueue`, and is picked again when a
+backend or the resolution changes. If its backend has no free stream it waits in that subchannel's queue, and is picked
+again if the connection fails or the backend is removed.
+
+All decisions are synchronous. Background tasks run the timers, the resolver, health checks and load report streams.
 """
 
 from __future__ import annotations
@@ -49,10 +52,10 @@ if TYPE_CHECKING:
 
 
 class PickQueue:
-    """Calls in the order of their coming.
+    """A FIFO queue of calls that have no backend yet.
 
-    Each is given by ``hand`` to the backend that ``picker`` has for it, as soon as it has one; ``refusal`` says why
-    those that may not wait are refused, None while they may.
+    ``hand`` gives a call to the backend that ``picker`` chooses. ``refusal`` returns the error for calls that are not
+    wait-for-ready, or None while all may wait.
     """
 
     __slots__ = ("_again", "_calls", "_hand", "_picker", "_refusal", "_serving")
@@ -74,23 +77,23 @@ class PickQueue:
         return len(self._calls)
 
     def add(self, call: PendingCall) -> None:
-        """Let a call wait."""
+        """Queue a call."""
         self._calls[call] = None
 
     def withdraw(self, call: PendingCall) -> None:
-        """Take a call out; no effect when it does not wait."""
+        """Remove a call, if it is queued."""
         self._calls.pop(call, None)
 
     def drain(self) -> list[PendingCall]:
-        """Take all of them out."""
+        """Remove and return all calls."""
         calls, self._calls = list(self._calls), {}
         return calls
 
     def serve(self, *, each: bool) -> None:
-        """Pick for them again; ``each`` says that what one call does not get, another one may get.
+        """Pick again for the queued calls. With ``each``, continue past a call that gets no backend.
 
-        A pick may begin to connect, and a connection that fails at once comes back here: then once more, when this
-        round is over, instead of a round within the round.
+        A pick may start a connection that fails synchronously and reenters this method. That causes another round
+        afterwards instead of recursion.
         """
         self._again = True
         if self._serving:
@@ -105,14 +108,14 @@ class PickQueue:
 
     def _serve(self, *, each: bool) -> None:
         picker, hand = self._picker, self._hand
-        # Copied only where each has to be looked at: of ten thousand calls all but the first may have to wait on.
+        # Copy only if necessary: the queue may be long, and usually the first failed pick ends the round.
         for call in list(self._calls) if each else self._first():
             backend = picker.pick(call)
-            # To hand over another one may have withdrawn this one: attempts of a hedged call wait here side by side.
+            # Handing over one hedged attempt may withdraw another from this queue.
             if backend is not None and call in self._calls:
                 del self._calls[call]
                 hand(call, backend)
-        # After the picks: who has got a backend in this round is not refused for the failure of another one.
+        # Refuse only after picking, so that calls which got a backend are not affected.
         error = self._refusal() if self._calls else None
         if error is not None:
             for call in [call for call in self._calls if not call.wait_for_ready]:
@@ -120,33 +123,19 @@ class PickQueue:
                 call.refuse(error)
 
     def _first(self) -> Iterator[PendingCall]:
-        """Yield the first call, again and again, until it has to wait on."""
+        """Yield the head of the queue until it stays queued."""
         last = None
         while self._calls and (call := next(iter(self._calls))) is not last:
             last = call
             yield call
 
 
-# The calls of a balancer that have a backend and wait for a free stream there.
-#
-# Where a call waits, and what ends that:
-#
-#     it has no backend          PickQueue              a backend has another state, the resolver has news: picked again
-#     its backend has no stream  queue of a Subchannel  a stream is free, the connection is made: it begins
-#                                                       the connection fails: picked again (or refused, where it is
-# final)
-#                                                       the connection is lost, the backend gone: recalled, picked again
-#     either                                            its caller leaves it: withdrawn; the channel is closed: refused
-#
-# A call stands in one queue at a time. Why it does not wait in the balancer alone, to be picked again for each stream
-# that is free: ``docs/decisions/waiting.md``.
-
-_OTHERS = 8
-"""Picks that a hedged call has to find another server."""
+_HEDGE_PICKS = 8
+"""The number of extra picks that a hedged attempt makes to find a different backend."""
 
 
 class QueuedCall:
-    """A call in the queue of one backend. Its refusal there is no refusal yet: another backend may take it."""
+    """A call in one subchannel's queue. If that refuses it, another backend may still take it."""
 
     __slots__ = ("_queues", "backend", "call", "fields", "hash_key", "wait_for_ready")
 
@@ -160,24 +149,23 @@ class QueuedCall:
 
     @property
     def tried(self) -> Sequence[Connection]:
-        """The connections that the call would rather avoid."""
+        """The connections that the call should avoid."""
         return self.call.tried
 
     def begin(self, connection: Connection) -> Stream | None:
-        """Let the call begin."""
+        """Start the call on ``connection``."""
         return self._queues.begun(self, connection)
 
     def refuse(self, error: OrbitError) -> None:
-        """Look for another backend."""
+        """Handle the subchannel's failure."""
         self._queues.refused(self, error)
 
 
 class StreamQueues:
-    """Which call waits in the queue of which backend's subchannel.
+    """Tracks which calls wait in which subchannel's queue.
 
-    That queue may have calls of other channels too, which share the subchannel: they are served in the order of their
-    coming, whosever they are. ``resubmit`` has another backend chosen for a call; ``final`` says that there is no other
-    to ask.
+    A shared subchannel serves the calls of all its channels in FIFO order. ``resubmit`` picks another backend for a
+    call; ``final`` means that there is no other.
     """
 
     __slots__ = ("_by_call", "_resubmit", "final")
@@ -191,24 +179,23 @@ class StreamQueues:
         return len(self._by_call)
 
     def hand(self, call: PendingCall, backend: Backend) -> None:
-        """Give a call to a backend, at once if it has room."""
+        """Start ``call`` on ``backend``, or queue it there if no stream is free."""
         subchannel = backend.subchannel
         current = subchannel.connection
-        # A stream that is free belongs to who waits for it: a newcomer that took it would overtake, and under load
-        # those who wait would never have one.
+        # Do not overtake queued calls, which would starve under load.
         if current is not None and not subchannel.waiting and current.can_open:
             stream = call.begin(current)
             if stream is not None and backend.watched:
                 stream.watcher = backend
             return
-        # A backend that fails refuses what waits there, and the call comes back to be picked for once more. Only where
-        # there is no other backend does a call that is patient wait there until it is well again.
+        # A failing backend refuses its queue, and those calls are picked again. A wait-for-ready call stays only if
+        # there is no other backend.
         queued = QueuedCall(call, backend, self, wait_for_ready=self.final and call.wait_for_ready)
         self._by_call[call] = queued
         subchannel.submit(queued)
 
     def begun(self, queued: QueuedCall, connection: Connection) -> Stream | None:
-        """A backend has room for a call."""
+        """Start a queued call, for which a stream is now free."""
         call = queued.call
         del self._by_call[call]
         stream = call.begin(connection)
@@ -217,22 +204,21 @@ class StreamQueues:
         return stream
 
     def refused(self, queued: QueuedCall, error: OrbitError) -> None:
-        """A backend has no connection any more."""
+        """Pick again for a call whose backend failed, or refuse it if there is no other."""
         del self._by_call[queued.call]
         if self.final:
-            # The only backend has no connection: neither has the channel.
             queued.call.refuse(error)
         else:
             self._resubmit(queued.call)
 
     def withdraw(self, call: PendingCall) -> None:
-        """Take a call out; no effect when it does not wait here."""
+        """Remove a call from its subchannel's queue, if it is in one."""
         queued = self._by_call.pop(call, None)
         if queued is not None:
             queued.backend.subchannel.withdraw(queued)
 
     def recall(self, backend: Backend) -> list[PendingCall]:
-        """Take our calls out of the queue of a backend, and return them in their order."""
+        """Remove this balancer's calls from a backend's queue, and return them in order."""
         by_call = self._by_call
         ours = [one for one in backend.subchannel.queue if isinstance(one, QueuedCall) and one.backend is backend]
         for queued in ours:
@@ -241,31 +227,29 @@ class StreamQueues:
         return [queued.call for queued in ours]
 
 
-def elsewhere(call: PendingCall, backend: Backend, picker: Picker[Backend]) -> Backend:
-    """Return a backend that no other attempt of the call was sent to, if one turns up soon; else the last chosen."""
-    for _ in range(_OTHERS):
-        # A hedge to the server of the first attempt waits behind the same slow thing. By picking again, and not by
-        # going through the backends, so that weights and keys count for hedges too.
+def _pick_untried(call: PendingCall, backend: Backend, picker: Picker[Backend]) -> Backend:
+    """Try to pick a backend that no other attempt of the call uses. Fall back to the last pick."""
+    for _ in range(_HEDGE_PICKS):
+        # Pick again instead of scanning the backends, so that weights apply to hedges too.
         if backend.subchannel.connection not in call.tried:
             break
         backend = picker.pick(call) or backend
     return backend
 
 
-_FEW = 256
-"""Backends of which a policy is told at each change."""
-_RENEWAL = 1e-5
-"""Seconds for each further one between two such reports: ten times what they cost."""
+_EAGER_REBUILD_LIMIT = 256
+"""Up to this many backends, the picker is rebuilt after every change."""
+_REBUILD_INTERVAL = 1e-5
+"""Seconds between picker rebuilds for each further backend: ten times the cost of a rebuild."""
 
 
 class Balancer:
-    """The :class:`~orbit_net._rpc.client.transport.ClientTransport` of a channel that has more than one address.
+    """The :class:`~orbit_net._rpc.client.transport.ClientTransport` of a channel that balances over several addresses.
 
-    The resolver is asked at the first call, or by :meth:`connect`. ``error`` says why the resolver had no answer.
-
-    ``plan`` is what holds until there is an answer; then ``configure`` takes the service config that came with it, None
-    for none, and returns the plan. ``context_for`` gives what a call of our own on one connection needs. ``observer``
-    is called with the balancer after each change of ``state``, and must not block.
+    Resolution starts with the first call or :meth:`connect`; ``error`` holds its last failure. ``plan`` applies until
+    the first result. ``configure`` then receives each result's service config, or None, and returns the new plan.
+    ``context_for`` returns the context for internal calls on a subchannel. ``observer`` is called after each change of
+    ``state`` and must not block.
     """
 
     def __init__(
@@ -301,23 +285,22 @@ class Balancer:
             resolver, resolve, target, random, on_resolution=self.on_resolution, on_error=self._on_resolver_error
         )
         self._server_watch = ServerWatch(context_for, settings.backoff, random)
-        # A call waits in the one until there is a backend for it, in the other until that has a free stream.
         self._stream_queues = StreamQueues(self.submit)
         self._pick_queue = PickQueue(self, self._stream_queues.hand, self._refusal)
         self._picker: Picker[Backend] | None = None
-        self._resting: dict[Backend, None] = {}
+        self._idle: dict[Backend, None] = {}
         self._stale = True
-        self._renew_at = -math.inf
+        self._rebuild_at = -math.inf
         self._failed = False
-        self._begun = False
+        self._started = False
         self._tasks: Tasks | None = None
         self._scope: anyio.CancelScope | None = None
         self._alarm = PeriodicAlarm(lambda: dict(self._periods()))
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     def start(self, tasks: Tasks) -> None:
-        """Name the task group that everything runs in; nobody is asked for anything yet."""
+        """Start the background tasks in ``tasks``. Does not resolve or connect."""
         self._tasks = tasks
         if self._private:
             self._pool.attach(tasks)
@@ -333,29 +316,29 @@ class Balancer:
                 tasks.start_soon(self._alarm.run)
 
     def connect(self) -> None:
-        """Ask the resolver, if nobody has, and connect what has gone to rest."""
+        """Start resolving if that has not happened yet, and reconnect idle backends."""
         if self.state is Connectivity.SHUTDOWN:
             return
-        if not self._begun:
-            self._begun = True
-            self._resolving.want()
-        self._connect_resting()
+        if not self._started:
+            self._started = True
+            self._resolving.resolve_soon()
+        self._connect_idle()
         if self.policy.lazy:
             for backend in list(self.backends)[:1]:
                 backend.subchannel.connect()
         self._update_state()
 
     def close(self) -> None:
-        """Refuse what waits, fail what is open; connections of a shared pool go on while others use them."""
+        """Fail queued calls and close the connections. Those of a shared pool stay open for its other users."""
         if self.state is Connectivity.SHUTDOWN:
             return
-        self.state, self._failed = Connectivity.SHUTDOWN, True  # so nothing is picked: see _delay
+        self.state, self._failed = Connectivity.SHUTDOWN, True  # stops all picks
         if self._scope is not None:
             self._scope.cancel()
         waiting = self._pick_queue.drain()
         for backend in list(self.backends):
             waiting += self._stream_queues.recall(backend)
-            self._let_go(backend)
+            self._release(backend)
         if self._private:
             self._pool.close()
         for call in waiting:
@@ -363,68 +346,68 @@ class Balancer:
         self._observer(self)
 
     async def wait_idle(self) -> None:
-        """Wait until no connection of our own is open or ending."""
+        """Wait until the balancer's unshared connections have ended."""
         if self._private:
             await self._pool.wait_idle()
 
     @property
     def subchannels(self) -> tuple[Subchannel, ...]:
-        """The connections, in the order of the resolver."""
+        """The subchannels, in resolver order."""
         return tuple(backend.subchannel for backend in self.backends)
 
     @property
     def last_error(self) -> OrbitError | None:
-        """Why no backend can be picked; None while one is READY, or nothing was heard of the resolver."""
+        """The reason why no backend can be picked; None if one is READY or the first resolution is pending."""
         return self.backends.last_error if len(self.backends) else self.error
 
     @property
     def capacity(self) -> int | None:
-        """How many calls all connected servers take at a time; None without one."""
+        """The sum of the connected servers' concurrent stream limits; None if none is connected."""
         known = [one.capacity for one in self.subchannels]
         return sum(capacity for capacity in known if capacity is not None) if any(known) else None
 
     # --- calls -----------------------------------------------------------------------------------
 
     def submit(self, call: PendingCall) -> None:
-        """Give ``call`` a stream now, or as soon as there is one, or refuse it."""
-        if self._resting:
-            self._connect_resting()
+        """Give ``call`` a stream now or when one is free, or refuse it."""
+        if self._idle:
+            self._connect_idle()
         backend = self.pick(call)
         if backend is None:
             self._delay(call)
             return
-        # A hedge on the server of the attempt before it would wait behind that. Not where the policy is lazy: there the
-        # pick is the place of the key, and to pick on would connect servers that no call is for.
+        # Send a hedge to a different server. Not with a lazy policy, where the key determines the backend and further
+        # picks would open needless connections.
         if call.tried and not self.policy.lazy:
-            backend = elsewhere(call, backend, self)
+            backend = _pick_untried(call, backend, self)
         self._stream_queues.hand(call, backend)
 
     def pick(self, call: PickInfo) -> Backend | None:
         """Return the backend for a call, or None when it has to wait."""
         if self._failed:
             return None
-        if self._stale and anyio.current_time() >= self._renew_at:
-            self._renew()
+        if self._stale and anyio.current_time() >= self._rebuild_at:
+            self._rebuild_picker()
         picker = self._picker
         backend = None if picker is None else picker.pick(call)
-        # The picker may go by what was READY a moment ago. A backend that was lost since then is not handed the call,
-        # and one that has come since then is worth asking for before the call has to wait.
+        # The picker may be stale. Rebuild it before using a backend that was lost, or making the call wait.
         if self._stale and (backend is None or not (self.policy.lazy or backend.state is Connectivity.READY)):
-            self._renew()
+            self._rebuild_picker()
             picker = self._picker
             backend = None if picker is None else picker.pick(call)
         return backend
 
-    def _renew(self) -> None:
-        """Have a new picker, for who is READY. Of many not at each change: while thousands connect, some may come late.
+    def _rebuild_picker(self) -> None:
+        """Rebuild the picker from the READY backends.
 
-        One that is lost is noticed when it is picked.
+        With many backends, rebuilds are rate-limited, so a new backend may be used late. A lost one is noticed when
+        picked.
         """
         now, ready = anyio.current_time(), self.backends.ready
         self._stale = False
-        self._renew_at = now + max(0, len(self.backends) - _FEW) * _RENEWAL
+        self._rebuild_at = now + max(0, len(self.backends) - _EAGER_REBUILD_LIMIT) * _REBUILD_INTERVAL
         self._picker = self.policy.update_state(ready, now)
-        self.backends.tell_weights(now)
+        self.backends.emit_weights(now)
 
     def _delay(self, call: PendingCall) -> None:
         if self._tasks is None:
@@ -432,7 +415,7 @@ class Balancer:
         if self.state is Connectivity.SHUTDOWN:
             call.refuse(NetworkError("the channel is closed"))
             return
-        if not self._begun:
+        if not self._started:
             self.connect()
         if self._failed:
             self.backends.demand()
@@ -443,59 +426,56 @@ class Balancer:
             self._pick_queue.add(call)
 
     def withdraw(self, call: PendingCall) -> None:
-        """Take a waiting call out; no effect when it does not wait."""
+        """Remove ``call`` from its queue, if it is in one."""
         self._pick_queue.withdraw(call)
         self._stream_queues.withdraw(call)
 
     def _refusal(self) -> OrbitError | None:
-        """Return why calls that may not wait are refused; None while they may."""
+        """Return the error for calls that are not wait-for-ready; None while they may wait."""
         return self.last_error if self._failed or not len(self.backends) else None
 
     # --- the states of backends ------------------------------------------------------------------
 
     def _on_connection(self, backend: Backend) -> None:
-        """The connection of a backend has another state."""
+        """Handle a state change of a backend's subchannel."""
         state, merged, rested = backend.subchannel.state, self.policy.merged, backend.subchannel.rested
         if state is Connectivity.READY:
             self._watch_server(backend)
         else:
             self._server_watch.end(backend)
         backend.update_state()
-        # A server that went away may have moved, so the resolver is asked again. One that rests is still there: only
-        # nobody had calls for it.
+        # The server may have moved, so re-resolve, unless our idle timeout closed the connection.
         if state in (Connectivity.IDLE, Connectivity.TRANSIENT_FAILURE) and not rested:
-            self._resolving.want()
-        # Policies keep all their backends connected, and a lazy one keeps at it where it has failed (gRFC A61: what was
-        # TRANSIENT_FAILURE leaves that by READY alone). One that rests is connected by the next call instead: else a
-        # channel that nobody uses would connect for ever, only to be closed by the idle timeout again.
+            self._resolving.resolve_soon()
+        # Eager policies keep all backends connected, and lazy ones keep retrying failed backends (gRFC A61). After an
+        # idle timeout, wait for the next call, or an unused channel would reconnect forever.
         if state is Connectivity.IDLE and (backend.failing or not self.policy.lazy):
             if rested:
-                self._resting[backend] = None
+                self._idle[backend] = None
             else:
                 backend.subchannel.connect()
-        # A server says GOAWAY while calls wait for a stream there: they are given to the others. A failed one refuses
-        # what waits there by itself, and one that is being connected is worth waiting for. Where all addresses are one
-        # backend there are no others, and the calls wait for its next connection.
+        # After GOAWAY, move queued calls to other backends. With pick first there are none, so the calls wait for the
+        # next connection.
         if state is Connectivity.IDLE and not merged:
             for call in self._stream_queues.recall(backend):
                 self.submit(call)
         elif state is Connectivity.SHUTDOWN:
-            self.close()  # the pool that we share was closed: nobody connects any more
+            self.close()  # the shared subchannel pool was closed
 
     def _on_backend_state(self, backend: Backend, before: Connectivity) -> None:
-        """A backend has another state than before; one that was dropped meanwhile counts no more."""
+        """Handle a backend's state change, unless it has been removed."""
         if backend in self.backends:
             self.backends.changed(backend, before)
             self._stale = True
             self._update_state()
-            # CONNECTING is no news for calls that wait: nothing can be picked that could not be before.
+            # CONNECTING makes nothing new pickable.
             if len(self._pick_queue) and backend.state is not Connectivity.CONNECTING:
                 self._pick_queue.serve(each=self.policy.lazy)
 
-    def _connect_resting(self) -> None:
-        """Connect again what had no calls for a while: now there are some."""
-        resting, self._resting = self._resting, {}
-        for backend in resting:
+    def _connect_idle(self) -> None:
+        """Reconnect the backends that the idle timeout disconnected."""
+        idle, self._idle = self._idle, {}
+        for backend in idle:
             if backend in self.backends:
                 backend.subchannel.connect()
 
@@ -503,13 +483,13 @@ class Balancer:
         assert self._tasks is not None
         self._server_watch.begin(backend, None if self.policy.merged else self.plan.health_check, self._tasks)
 
-    def _let_go(self, backend: Backend) -> None:
+    def _release(self, backend: Backend) -> None:
         self._server_watch.end(backend)
-        self._resting.pop(backend, None)
-        self.backends.give_back(backend)
+        self._idle.pop(backend, None)
+        self.backends.release(backend)
 
     def _update_state(self) -> None:
-        """Find out the state of all together."""
+        """Recompute the aggregate state."""
         if self.state is Connectivity.SHUTDOWN:
             return
         self._failed = self.backends.failed and not self.policy.merged
@@ -518,21 +498,21 @@ class Balancer:
         elif self.error is not None:
             state = Connectivity.TRANSIENT_FAILURE
         else:
-            state = Connectivity.CONNECTING if self._begun else Connectivity.IDLE
+            state = Connectivity.CONNECTING if self._started else Connectivity.IDLE
         if state is not self.state:
             self.state = state
             self._observer(self)
 
-    # --- the answers of the resolver -------------------------------------------------------------
+    # --- resolver results ------------------------------------------------------------------------
 
     def _on_resolver_error(self, error: OrbitError) -> None:
-        """Go on with what is known; without anything, calls fail."""
+        """Keep the current backends. If there are none, calls fail with ``error``."""
         self.error = error
         self._update_state()
         self._pick_queue.serve(each=self.policy.lazy)
 
     def on_resolution(self, resolution: Resolution) -> None:
-        """Take other endpoints, and another service config if there is one; raises when there is no address."""
+        """Apply a resolver result. Raises :class:`ConnectError` if it has no endpoints."""
         if self.state is Connectivity.SHUTDOWN:
             return
         plan = self._configure(resolution.service_config)
@@ -557,15 +537,15 @@ class Balancer:
         self._alarm.nudge()
         policy.update_backends(list(backends))
         self._picker, self._stale = None, True
-        # Calls for a server that is no longer listed are taken back before it is let go, which would refuse them, and
-        # submitted when everything else is in its place: each may be the first call for a backend, and connect it.
+        # Recall calls from removed backends before releasing them, which would refuse the calls. Resubmit them last,
+        # since a pick may connect a backend.
         calls = [call for backend in dropped for call in self._stream_queues.recall(backend)]
         for backend in dropped:
-            self._let_go(backend)
+            self._release(backend)
         for backend in backends:
             if backend.state is Connectivity.IDLE and backend.subchannel.state is Connectivity.READY:
-                # Another channel of a shared pool, or the policy before this one, has connected it: READY is no change,
-                # so nobody has told us, and nobody asks this server for its health yet.
+                # Already connected by another channel or the previous policy, so no state change will start the health
+                # check.
                 self._watch_server(backend)
             backend.update_state()
             if not policy.lazy:
@@ -577,14 +557,14 @@ class Balancer:
 
     @property
     def _detection(self) -> OutlierDetection | None:
-        # Nobody is left out of one backend: its subchannel goes to the next address by itself.
+        # Outlier detection does not apply to pick first, whose subchannel fails over by itself.
         balancing = self.plan.balancing
         return balancing if isinstance(balancing, OutlierDetection) and not self.policy.merged else None
 
-    # --- time ------------------------------------------------------------------------------------
+    # --- timers ----------------------------------------------------------------------------------
 
     def _periods(self) -> Iterator[tuple[Callable[[float], None], float]]:
-        """Give what is to be done now and then, and how often."""
+        """Yield each periodic job and its period."""
         detection, weighted = self._detection, self.plan.weighted
         if detection is not None:
             yield self.backends.sweep, detection.interval
@@ -593,7 +573,7 @@ class Balancer:
 
     def _weigh(self, now: float) -> None:
         self.policy.tick(now)
-        self.backends.tell_weights(now)
+        self.backends.emit_weights(now)
 
     def __repr__(self) -> str:
         ready = self.backends.counts.get(Connectivity.READY, 0)

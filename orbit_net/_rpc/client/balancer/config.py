@@ -1,4 +1,4 @@
-"""What a user says about balancing: one frozen class for each policy, named as in gRPC's service config."""
+"""Settings of the load balancing policies, named as in gRPC's service config."""
 
 from __future__ import annotations
 
@@ -35,19 +35,25 @@ MAX_RING_SIZE: Final = 8_388_608
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoundRobin:
-    """Calls go to all backends in turn."""
+    """The round robin policy: calls rotate over all READY backends."""
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WeightedRoundRobin:
-    """Calls go to backends in proportion to weights: those that they report (gRFC A58), else those of the resolver.
+    """The weighted round robin policy (gRFC A58), with the gRFC's defaults.
 
-    A reported weight is ``qps / (utilization + eps / qps * error_penalty)``. It counts after ``blackout`` seconds of
-    reports, because a server that has just started is not yet what it will be, and until ``expiry`` seconds after the
-    last one; all weights are looked at every ``update_period`` seconds (0.1 at least). Reports come with the trailers
-    of calls, or, with ``out_of_band``, every ``report_period`` seconds on a stream of their own. ``reports`` False
-    takes notice of no report. Times are seconds or :class:`~datetime.timedelta`; the defaults are those of the gRFC.
+    A backend's weight is ``qps / (utilization + eps / qps * error_penalty)``, from its ORCA load reports. While fewer
+    than two backends have one, the resolver's weights apply. Durations are seconds or :class:`~datetime.timedelta`.
+
+    Args:
+        reports: False ignores load reports and uses only the resolver's weights.
+        out_of_band: Receive reports on a separate stream instead of in each call's trailers.
+        report_period: The requested interval of out-of-band reports.
+        blackout: How long a backend must have been reporting before its weight is used.
+        expiry: How long a weight stays valid after the last report.
+        update_period: How often weights are recomputed; at least 0.1 seconds.
+        error_penalty: The multiplier of the error rate in the formula.
     """
 
     reports: bool = True
@@ -68,33 +74,35 @@ class WeightedRoundRobin:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeastRequest:
-    """A call goes to the backend with the fewest open calls among ``choices`` taken by chance (gRFC A48).
+    """The least request policy (gRFC A48): use the least busy of ``choices`` randomly sampled backends.
 
-    Two choices are almost as good as looking at all of them, and clients that do not know of each other do not all run
-    to the same one. 2 to 10; more are 10, as in the gRFC.
+    ``choices`` is at least 2 and capped at 10. Two are nearly as good as comparing all backends, and keep independent
+    clients from herding onto the same one.
     """
 
     choices: int = 2
 
     def __post_init__(self) -> None:
         whole("LeastRequest.choices", self.choices, 2)
-        # gRFC A48 has a larger number taken for 10, and not refused.
+        # gRFC A48 clamps larger values instead of rejecting them.
         object.__setattr__(self, "choices", min(self.choices, 10))
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RingHash:
-    """Calls with the same key go to the same backend, and most still do when one comes or leaves (gRFC A42, A76).
+    """The ring hash policy (gRFC A42, A76): consistent hashing sends calls with the same key to the same backend.
 
-    The key is the ``hash_key`` of the call, else the value of the metadata ``header``. A call without a key goes
-    to a random READY backend.
+    The key is the call's ``hash_key``, else the value of ``header``. A call without a key goes to a random READY
+    backend.
 
-    Each server has ``places`` on the ring for each unit of its weight, so that one that leaves moves only its own keys;
-    the 128 give servers equal shares within some 10 %. They are halved while the ring would have more than
-    ``max_ring_size`` places, each of which takes 16 bytes, and 3 µs to make. With ``places`` None, as in gRPC's JSON,
-    the ring is that of the gRFC, on which clients in other languages agree: ``min_ring_size`` places at least, which
-    the servers share, so that one of ten that leaves moves up to twice its share.
+    Args:
+        min_ring_size: The minimum number of ring entries. Used only if ``places`` is None.
+        max_ring_size: The maximum number of ring entries, of 16 bytes each.
+        header: The metadata key whose value is hashed.
+        places: Ring entries per unit of a backend's weight, halved until the ring fits ``max_ring_size``. Removing a
+            backend then moves only its own keys. None, as with a JSON config, builds the gRFC's ring, which matches
+            clients in other languages but also moves some other backends' keys.
     """
 
     min_ring_size: int = 1_024
@@ -111,7 +119,7 @@ class RingHash:
                 "RingHash.min_ring_size", self.min_ring_size, f"at most max_ring_size, {self.max_ring_size}"
             )
         header: Any = self.header
-        # Fields travel in lower case (RFC 9113 §8.2), so no other key is ever found.
+        # Header names are lower case (RFC 9113 §8.2), so any other key would never match.
         if header is not None and (not isinstance(header, str) or not header or header != header.lower()):
             raise invalid_argument("RingHash.header", header, "the key of metadata, in lower case")
         if header is not None and header.endswith("-bin"):
@@ -121,10 +129,13 @@ class RingHash:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SuccessRate:
-    """Ejects whose rate of success is ``stdev_factor`` / 1000 standard deviations below the mean of all (gRFC A50).
+    """The outlier detection rule that ejects backends with a success rate far below the mean (gRFC A50).
 
-    Only backends with ``request_volume`` calls in the interval are looked at, and only if they are ``minimum_hosts``;
-    ``enforcement`` is the chance in percent that a backend that was found is ejected.
+    Args:
+        stdev_factor: The threshold, in thousandths of a standard deviation below the mean.
+        enforcement: The probability in percent that a detected outlier is ejected.
+        minimum_hosts: The rule applies only if this many backends reach ``request_volume``.
+        request_volume: The calls per interval that a backend needs to be evaluated.
     """
 
     stdev_factor: int = 1_900
@@ -140,7 +151,14 @@ class SuccessRate:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailurePercentage:
-    """Ejects those of whose calls more than ``threshold`` percent failed (gRFC A50); else as :class:`SuccessRate`."""
+    """The outlier detection rule that ejects backends with too high a failure rate (gRFC A50).
+
+    Args:
+        threshold: The percentage of failed calls above which a backend is an outlier.
+        enforcement: The probability in percent that a detected outlier is ejected.
+        minimum_hosts: The rule applies only if this many backends reach ``request_volume``.
+        request_volume: The calls per interval that a backend needs to be evaluated.
+    """
 
     threshold: int = 85
     enforcement: int = 100
@@ -156,13 +174,18 @@ class FailurePercentage:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutlierDetection:
-    """Leaves out, for a while, backends whose calls fail more than those of the others (gRFC A50). Seconds or
-    :class:`~datetime.timedelta`.
+    """Outlier detection (gRFC A50): temporarily eject backends whose calls fail unusually often.
 
-    Every ``interval`` the calls since the last time are judged by ``success_rate`` and ``failure_percentage`` (None:
-    not by that). A backend is out for ``base_ejection`` times the number of times it was found, at most
-    ``max_ejection``. No further one is ejected while ``max_ejected_percent`` of all are. ``child`` is the policy that
-    chooses among the rest; with ``PickFirst``, which has nobody else to choose, nothing is judged.
+    Durations are seconds or :class:`~datetime.timedelta`.
+
+    Args:
+        interval: How often call results are evaluated.
+        base_ejection: The duration of an ejection, multiplied by the backend's number of recent ejections.
+        max_ejection: The longest ejection.
+        max_ejected_percent: No further backend is ejected while this percentage of them is.
+        success_rate: The success rate rule; None disables it.
+        failure_percentage: The failure percentage rule; None disables it.
+        child: The policy that picks among the remaining backends. With ``PickFirst`` nothing is ejected.
     """
 
     interval: Seconds = seconds(10.0)
@@ -179,25 +202,25 @@ class OutlierDetection:
         whole("OutlierDetection.max_ejected_percent", self.max_ejected_percent, 0, 100)
         instance("OutlierDetection.success_rate", self.success_rate, SuccessRate)
         instance("OutlierDetection.failure_percentage", self.failure_percentage, FailurePercentage)
-        # A backend is ejected or not, and has one record of its calls: a second detection inside would have no effect.
+        # A backend has one record and one ejection flag, so nested detection would have no effect.
         if isinstance(self.child, OutlierDetection):
             raise invalid_argument("OutlierDetection.child", self.child, "another policy than OutlierDetection")
         check_balancing("OutlierDetection.child", self.child, optional=False)
 
 
 Balancing: TypeAlias = PickFirst | RoundRobin | WeightedRoundRobin | LeastRequest | RingHash | OutlierDetection
-"""Any of the policies."""
+"""The settings of any load balancing policy."""
 
 _POLICIES: Final = (PickFirst, RoundRobin, WeightedRoundRobin, LeastRequest, RingHash, OutlierDetection)
 
 
 def picking_policy(balancing: Balancing) -> Balancing:
-    """Return what picks: the policy, or the one inside outlier detection, which only leaves backends out (gRFC A50)."""
+    """Return the policy that picks: the child of outlier detection, else ``balancing`` itself."""
     return balancing.child if isinstance(balancing, OutlierDetection) else balancing
 
 
 def check_balancing(name: str, value: Any, *, optional: bool = True) -> None:
-    """Check that a value is one of the policies, or None; its name as text and its class are not."""
+    """Validate that ``value`` is an instance of a policy class, or None if ``optional``."""
     if not (isinstance(value, _POLICIES) or (optional and value is None)):
         allowed = ", ".join(f"{kind.__name__}()" for kind in _POLICIES)
         raise invalid_argument(name, value, f"one of {allowed}{', or None' if optional else ''}")
@@ -214,12 +237,11 @@ _BALANCERS: Final[Mapping[str, type[Balancing]]] = {
     "outlier_detection_experimental": OutlierDetection,
     "outlier_detection": OutlierDetection,
 }
-"""The policies by their names in gRPC's JSON, and by the names that remain when they are no experiment any more."""
+"""The policies by their service config names, with and without the ``_experimental`` suffix."""
 
 
 def balancing_of(name: str, policies: Sequence[str]) -> Balancing | None:
-    """Return the policy that a service config asks for by the names of several, with its defaults; None without any."""
-    # The first that is known counts: a config may name newer policies before it, for clients that have them.
+    """Return the first supported policy among the names, with its defaults; None for an empty list."""
     for policy in policies:
         if policy in _BALANCERS:
             return _BALANCERS[policy]()

@@ -1,4 +1,4 @@
-"""Outlier detection (gRFC A50): counts of calls in, ejections out. Pure; time and chance are arguments."""
+"""The outlier detection algorithm (gRFC A50). Does no I/O; time and randomness are arguments."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Key = TypeVar("Key")
 
 
 class Record:
-    """The calls of one backend since the last sweep, and its ejections."""
+    """One backend's call counts since the last sweep, and its ejection state."""
 
     __slots__ = ("ejected_at", "failed", "multiplier", "succeeded")
 
@@ -35,43 +35,45 @@ class Record:
 
 
 class Outliers(Generic[Key]):
-    """The records of all backends, judged by :meth:`sweep` once in each interval."""
+    """The records of all backends, evaluated by :meth:`sweep` once per interval."""
 
     def __init__(self, settings: OutlierDetection) -> None:
         self.settings = settings
         self.records: dict[Key, Record] = {}
         self.found: list[tuple[Record, str, str | None]] = []
-        """What the last sweep has found: who, by which rule, and why he was spared; None for who was ejected."""
+        """The last sweep's outliers: record, rule, and the reason for skipping the ejection (None if ejected)."""
 
     def keep(self, keys: Iterable[Key]) -> None:
-        """Have a record for each of ``keys``, and no others."""
+        """Keep a record for exactly these ``keys``."""
         self.records = {key: self.records.get(key) or Record() for key in keys}
 
     def is_ejected(self, key: Key) -> bool:
-        """Whether a backend is left out now."""
+        """Return whether a backend is ejected."""
         record = self.records.get(key)
         return record is not None and record.ejected_at is not None
 
     @property
     def ejected(self) -> list[Key]:
-        """All that are left out now."""
+        """The ejected backends."""
         return [key for key, record in self.records.items() if record.ejected_at is not None]
 
     def sweep(self, now: float, random: Random) -> list[Key]:
-        """Judge the calls since the last sweep, take back whose time is over; return whose ejection has changed."""
+        """Eject outliers, end expired ejections, and return the backends whose ejection state changed."""
         before = set(self.ejected)
-        # Both rules judge one and the same interval; a call that ends from here on counts for the next (gRFC A50).
-        judged = [(record, record.succeeded, record.failed) for record in self.records.values()]
+        # Snapshot and reset the counts, so that both rules see the same interval (gRFC A50).
+        counts = [(record, record.succeeded, record.failed) for record in self.records.values()]
         for record in self.records.values():
             record.succeeded = record.failed = 0
         self.found = []
         if (rule := self.settings.success_rate) is not None:
-            suspects = _slow_to_succeed(judged, rule.request_volume, rule.minimum_hosts, rule.stdev_factor)
+            suspects = _success_rate_outliers(counts, rule.request_volume, rule.minimum_hosts, rule.stdev_factor)
             self._eject(suspects, "success_rate", rule.enforcement, now, random)
         if (failing := self.settings.failure_percentage) is not None:
-            suspects = _failing(judged, failing.request_volume, failing.minimum_hosts, failing.threshold)
+            suspects = _failure_percentage_outliers(
+                counts, failing.request_volume, failing.minimum_hosts, failing.threshold
+            )
             self._eject(suspects, "failure_percentage", failing.enforcement, now, random)
-        self._take_back(now)
+        self._uneject(now)
         return [key for key in self.records if (key in before) != self.is_ejected(key)]
 
     def _eject(self, suspects: list[Record], rule: str, enforcement: int, now: float, random: Random) -> None:
@@ -79,8 +81,8 @@ class Outliers(Generic[Key]):
         for record in suspects:
             if record.ejected_at is not None:
                 continue
-            # The cap is asked before each ejection and not once: when a shared database fails, all backends fail alike,
-            # and leaving all of them out would turn errors of some calls into errors of all (gRFC A50).
+            # Check the cap before each ejection: if a shared dependency fails, ejecting every backend would turn
+            # partial failure into total failure (gRFC A50).
             if ejected * 100 >= self.settings.max_ejected_percent * len(self.records):
                 self.found.append((record, rule, "limit"))
             elif random.random() * 100 < enforcement:
@@ -91,41 +93,40 @@ class Outliers(Generic[Key]):
             else:
                 self.found.append((record, rule, "enforcement"))
 
-    def _take_back(self, now: float) -> None:
+    def _uneject(self, now: float) -> None:
         settings = self.settings
-        # gRFC A50: a maximum below the base counts as the base, or the first ejection would be shortened too.
+        # The maximum is at least the base ejection time (gRFC A50).
         longest = max(settings.base_ejection, settings.max_ejection)
         for record in self.records.values():
-            # Each ejection is longer than the one before, and each sweep that a backend gets through forgives one: a
-            # bad hour last week does not make the next one long.
+            # The multiplier grows with each ejection, and decays with each interval without one.
             if record.ejected_at is None:
                 record.multiplier = max(0, record.multiplier - 1)
             elif now >= record.ejected_at + min(settings.base_ejection * record.multiplier, longest):
                 record.ejected_at = None
 
 
-_Judged = tuple[Record, int, int]
+_Counts = tuple[Record, int, int]
 
 
-def _busy(judged: list[_Judged], volume: int, hosts: int) -> list[_Judged]:
-    """Return whose calls were enough to be judged, or nobody when those are too few to compare."""
-    # One call at least, also for a volume of 0: there is no rate of nothing.
-    busy = [one for one in judged if one[1] + one[2] >= max(volume, 1)]
+def _busy(counts: list[_Counts], volume: int, hosts: int) -> list[_Counts]:
+    """Return the backends with at least ``volume`` calls, or none if fewer than ``hosts`` qualify."""
+    # Require one call even if volume is 0, to avoid dividing by zero.
+    busy = [one for one in counts if one[1] + one[2] >= max(volume, 1)]
     return busy if len(busy) >= hosts else []
 
 
-def _slow_to_succeed(judged: list[_Judged], volume: int, hosts: int, factor: int) -> list[Record]:
-    rates = [(record, ok / (ok + failed)) for record, ok, failed in _busy(judged, volume, hosts)]
+def _success_rate_outliers(counts: list[_Counts], volume: int, hosts: int, factor: int) -> list[Record]:
+    rates = [(record, ok / (ok + failed)) for record, ok, failed in _busy(counts, volume, hosts)]
     if not rates:
         return []
     mean = math.fsum(rate for _, rate in rates) / len(rates)
     stdev = math.sqrt(math.fsum((rate - mean) ** 2 for _, rate in rates) / len(rates))
-    # gRFC A50 has the factor in thousandths: 1900 is 1.9 standard deviations below the mean.
+    # The factor is in thousandths: 1900 is 1.9 standard deviations (gRFC A50).
     return _suspects(rates, lambda rate: rate < mean - stdev * factor / 1_000)
 
 
-def _failing(judged: list[_Judged], volume: int, hosts: int, threshold: int) -> list[Record]:
-    rates = [(record, 100 * failed / (ok + failed)) for record, ok, failed in _busy(judged, volume, hosts)]
+def _failure_percentage_outliers(counts: list[_Counts], volume: int, hosts: int, threshold: int) -> list[Record]:
+    rates = [(record, 100 * failed / (ok + failed)) for record, ok, failed in _busy(counts, volume, hosts)]
     return _suspects(rates, lambda rate: rate > threshold)
 
 

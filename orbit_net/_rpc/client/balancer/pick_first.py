@@ -1,4 +1,4 @@
-"""What most channels do, which have one server: apart from the other policies, which few load."""
+"""Settings of the default policy, pick first. Separate from the others so that most channels need not import them."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from orbit_net._base.validation import Seconds, number, seconds, settle
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PickFirst:
-    """All calls go to one address: the first that answers (gRFC A61, A62).
+    """The pick first policy (gRFC A61, A62): all calls use the first address that connects.
 
-    ``attempt_delay`` seconds after the beginning of one attempt the next address is tried beside it; the 250 ms are
-    those of RFC 8305, and the values from 0.1 to 2 are those that it allows. ``shuffle`` tries the addresses in an
-    order of chance, so that many clients of one list do not all take its first one.
+    Args:
+        shuffle: Try the addresses in random order, to spread clients that share one list.
+        attempt_delay: Seconds before the next address is tried in parallel (Happy Eyeballs, RFC 8305); 0.1 to 2.
     """
 
     shuffle: bool = False

@@ -1,4 +1,4 @@
-"""What a channel does with the addresses of its target."""
+"""A channel's effective load balancing configuration."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What a channel does with many backends: its policy, and the service whose health each of them is asked for.
+    """The balancing policy, and the service name for health checks (gRFC A17).
 
-    ``health_check`` None asks nobody; the empty name is the health of the whole server (gRFC A17). A channel whose
-    policy is ``PickFirst`` does not ask.
+    ``health_check`` is "" for the whole server, and None to disable checking. Pick first never checks.
     """
 
     balancing: Balancing = field(default_factory=PickFirst)
@@ -24,8 +23,8 @@ class Plan:
 
     @property
     def weighted(self) -> WeightedRoundRobin | None:
-        """How servers are weighed by what they report; None where they are not."""
-        # Not for a channel of one server, which has no balancer to ask this.
+        """The weighted round robin settings if load reports are in use, else None."""
+        # Imported lazily: single-server channels never read this property.
         from orbit_net._rpc.client.balancer.config import WeightedRoundRobin, picking_policy  # noqa: PLC0415
 
         settings = picking_policy(self.balancing)

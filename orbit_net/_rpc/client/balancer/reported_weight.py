@@ -1,4 +1,4 @@
-"""The weight of one backend, from what it reports (gRFC A58). Pure; the time is an argument."""
+"""A backend's weight from its load reports (gRFC A58). Does no I/O; the time is an argument."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class ReportedWeight:
-    """What the last report says, and since when there were reports."""
+    """The weight from the latest load report, with its blackout and expiry times."""
 
     __slots__ = ("_last", "_since", "_weight")
 
@@ -20,9 +20,8 @@ class ReportedWeight:
         self._last = -math.inf
 
     def report(self, now: float, *, utilization: float, qps: float, eps: float, penalty: float) -> None:
-        """Take notice of a report: calls and errors a second, and the fraction in use; without those it is ignored."""
-        # gRFC A58: without calls or load the quotient says nothing. The last weight stands until it expires, so a
-        # server that is idle for a moment does not lose its share.
+        """Record a load report. One without positive ``qps`` and ``utilization`` is ignored."""
+        # The last weight stays until it expires, so a briefly idle server keeps its share (gRFC A58).
         if not (0 < utilization < math.inf and 0 < qps < math.inf):
             return
         extra = eps / qps * penalty if 0 < eps < math.inf else 0.0
@@ -32,19 +31,19 @@ class ReportedWeight:
         self._last = now
 
     def restart(self) -> None:
-        """Begin the blackout anew: the connection is a new one, and so may the server be."""
+        """Restart the blackout period after a reconnect."""
         self._since = math.inf
 
     def now(self, now: float, settings: WeightedRoundRobin) -> float:
-        """Return the weight, or 0 where there is none: during the blackout, or when the last report is too old."""
-        # gRFC A58, "Subchannel Weights": a weight that has expired begins anew with the next report, blackout included.
+        """Return the weight, or 0 during the blackout and after expiry."""
+        # After expiry, the blackout applies again (gRFC A58, "Subchannel Weights").
         if now - self._last >= settings.expiry:
             self._since = math.inf
             return 0.0
         return self._weight if now - self._since >= settings.blackout else 0.0
 
     def is_stale(self, now: float, settings: WeightedRoundRobin) -> bool:
-        """Whether there were reports, the last of them too long ago."""
+        """Return whether the last report has expired."""
         return settings.expiry <= now - self._last < math.inf
 
     def __repr__(self) -> str:

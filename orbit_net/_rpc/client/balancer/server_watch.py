@@ -1,4 +1,4 @@
-"""Asking one connected server about itself: whether it is healthy (gRFC A17), and how busy it is (gRFC A51)."""
+"""Per-backend streams for client-side health checking (gRFC A17) and out-of-band load reports (gRFC A51)."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ _LOAD: Final = "/xds.service.orca.v3.OpenRcaService/StreamCoreMetrics"
 
 
 class ServerWatch:
-    """Asks the servers of a balancer what its plan and its policy want to know of them, each while it is connected.
+    """Runs the health and load report streams of a balancer's connected backends.
 
-    ``context_for`` gives what a call of our own on one connection needs.
+    ``context_for`` returns the context for internal calls on a subchannel.
     """
 
     __slots__ = ("_backoff", "_context_for", "_random")
@@ -59,18 +59,18 @@ class ServerWatch:
         self._random = random
 
     def begin(self, backend: Backend, service: str | None, tasks: Tasks) -> None:
-        """Ask a server that was connected for the health of ``service``, and for its load if that is wanted."""
+        """Start a newly connected backend's health check for ``service`` and its load stream, where enabled."""
         if backend.reported is not None:
             backend.reported.restart()
         load = backend.metrics if backend.metrics is not None and backend.metrics.out_of_band else None
-        # Not healthy before it has said so (gRFC A17): a server that is starting would be sent calls to refuse.
+        # The backend gets no calls before its first health response (gRFC A17).
         backend.healthy = None if service is not None else True
         if service is not None or load is not None:
             backend.scope = anyio.CancelScope()
             tasks.start_soon(self._run, backend, backend.scope, service, load)
 
     def end(self, backend: Backend) -> None:
-        """Ask nothing more: there is no connection, or nobody who wants to know."""
+        """Cancel the backend's streams."""
         if backend.scope is not None:
             backend.scope.cancel()
             backend.scope = None
@@ -78,63 +78,63 @@ class ServerWatch:
     async def _run(
         self, backend: Backend, scope: anyio.CancelScope, service: str | None, load: WeightedRoundRobin | None
     ) -> None:
-        inherited_deadline.set(None)  # it may have been a call of a handler that connected
+        inherited_deadline.set(None)  # the connection may have been triggered by a handler's call
         context, backoff, random = self._context_for(backend.subchannel), self._backoff, self._random
         with scope:
             async with anyio.create_task_group() as tasks:
                 if service is not None:
-                    tasks.start_soon(_ask_health, context, service, backend.update_health, backoff, random)
+                    tasks.start_soon(_watch_health, context, service, backend.update_health, backoff, random)
                 if load is not None:
                     on_report = partial(backend.report, settings=load)
-                    tasks.start_soon(_ask_load, context, load.report_period, on_report, backoff, random)
+                    tasks.start_soon(_watch_load, context, load.report_period, on_report, backoff, random)
 
 
-async def _ask_health(
+async def _watch_health(
     context: CallContext,
     service: str,
     on_health: Callable[[bool | None], None],
     backoff: BackoffPolicy,
     random: Random,
 ) -> None:
-    """Tell whether ``service`` is SERVING now and after each change; returns when the server cannot say.
+    """Report whether ``service`` is SERVING, initially and after each change.
 
-    A server without the health service counts as healthy and is not asked again on this connection. When the stream
+    A server without the health service counts as healthy, and is not checked again on this connection. If the stream
     ends otherwise, the backend is TRANSIENT_FAILURE during the backoff and CONNECTING until the next response.
     """
 
-    def answered(answer: HealthCheckResponse) -> None:
-        on_health(answer.status == HealthCheckResponseServingStatus.SERVING)
+    def on_response(response: HealthCheckResponse) -> None:
+        on_health(response.status == HealthCheckResponseServingStatus.SERVING)
 
     request = HealthCheckRequest(service=service)
-    if await _ask(context, _HEALTH, request, HealthCheckResponse, answered, on_health, backoff, random):
-        _log.warning("%r has no health service: it counts as healthy", context.transport)
+    if await _watch(context, _HEALTH, request, HealthCheckResponse, on_response, on_health, backoff, random):
+        _log.warning("%r has no health service; treating it as healthy", context.transport)
         on_health(True)
 
 
-async def _ask_load(
+async def _watch_load(
     context: CallContext,
     period: float,
     on_report: Callable[[LoadReport], None],
     backoff: BackoffPolicy,
     random: Random,
 ) -> None:
-    """Tell each report of a server that sends one every ``period`` seconds; returns when it cannot."""
+    """Pass on the load reports that a server sends every ``period`` seconds. Returns if it has no ORCA service."""
     request = OrcaLoadReportRequest(report_interval=timedelta(seconds=period))
-    if await _ask(context, _LOAD, request, LoadReport, on_report, lambda _: None, backoff, random):
+    if await _watch(context, _LOAD, request, LoadReport, on_report, lambda _: None, backoff, random):
         _log.warning("%r does not report its load", context.transport)
 
 
-async def _ask(
+async def _watch(
     context: CallContext,
     path: str,
     request: Any,
     reply_type: type[Any],
-    answered: Callable[[Any], None],
+    on_response: Callable[[Any], None],
     on_health: Callable[[bool | None], None],
     backoff: BackoffPolicy,
     random: Random,
 ) -> bool:
-    """Read the stream, and open it again with backoff when it ends; returns True when there is no such method."""
+    """Read a response stream, reopening it with backoff. Return True if the method is UNIMPLEMENTED."""
     failures, failing = 0, LogRateLimiter(OUTAGE)
     began = -math.inf
     while True:
@@ -142,12 +142,12 @@ async def _ask(
         try:
             async with _call(context, path, type(request), reply_type) as call:
                 await call.send_message(request, end=True)
-                async for answer in call:
+                async for response in call:
                     failures, responded = 0, True
                     failing.reset()
-                    answered(answer)
+                    on_response(response)
         except RpcError as error:
-            # gRFC A17: this server will not learn it while it runs, and another one is another connection.
+            # Do not retry on this connection (gRFC A17).
             if error.status is Status.UNIMPLEMENTED:
                 return True
             reason: OrbitError = error
@@ -155,7 +155,7 @@ async def _ask(
             reason = error
         else:
             reason = ConnectionLost("the server has ended the stream")
-        text = "%s of %r does not answer, and is asked again: %s"
+        text = "%s stream to %r failed, retrying: %s"
         _log.log(failing.level(anyio.current_time()), text, path, context.transport, reason)
         # gRFC A17: a response resets the backoff, and the next attempt is immediate. Counting from the previous stream
         # keeps a server that ends each stream after one response from causing a busy loop.
@@ -170,6 +170,6 @@ async def _ask(
 
 
 def _call(context: CallContext, path: str, request_type: type[Any], reply_type: type[Any]) -> ClientStream[Any, Any]:
-    """Return a call that is sent once, on a connection that is there or not at all: another one is another server."""
+    """Return an internal server-streaming call, without a retry policy or wait-for-ready."""
     method = context.methods.find(path)
     return ClientStream(context, method, Call(context, method), Cardinality.UNARY_STREAM, request_type, reply_type)

@@ -1,4 +1,4 @@
-"""Subchannels by what they connect to, so that there is one for each address."""
+"""A reference-counted pool of subchannels, which channels can share."""
 
 from __future__ import annotations
 
@@ -24,12 +24,11 @@ _CLOSE_GRACE = 2.0
 
 @set_module("orbit_net.client")
 class SubchannelPool(Openable):
-    """Lets channels of equal settings share their connections.
+    """Lets channels share connections.
 
-    Channels that are given the same pool, and connect to the same address with the same settings, certificates and
-    keepalive, use one connection. A channel that is closed gives back what it used: its calls go on to their end, and a
-    connection that no channel uses any more is closed after its last call. Use it by ``async with``, around the
-    channels.
+    Channels with the same pool use one connection per address if their connection settings and certificates match.
+    Closing a channel does not interrupt its open calls; a connection that no channel uses is closed after its last
+    call. Enter the pool with ``async with`` before its channels.
 
     Example::
 
@@ -45,13 +44,13 @@ class SubchannelPool(Openable):
         self._tasks: Tasks | None = None
 
     async def open(self) -> Self:
-        """Begin; connections are made by the channels."""
+        """Open the pool. Its channels open connections on demand."""
         await self._owner.open()
         self._tasks = self._owner
         return self
 
     async def aclose(self) -> None:
-        """Close every connection; the channels go first."""
+        """Close all connections and wait for them to end. Close the channels first."""
         self.close()
         await self._owner.close(self._finish)
 
@@ -60,55 +59,53 @@ class SubchannelPool(Openable):
             await self.wait_idle()
 
     def attach(self, tasks: Tasks) -> None:
-        """Use the task group of an owner instead of ``async with``."""
+        """Open the pool in an owner's task group instead of with ``async with``."""
         self._tasks = tasks
 
     @property
     def subchannels(self) -> tuple[Subchannel, ...]:
-        """All that are in use."""
+        """The subchannels that are in use."""
         return tuple(self._by_key.values())
 
     def credentials(self, tls: TlsConfig) -> Credentials:
-        """Return the certificates of ``tls``, the same every time: each channel that uses them watches the files."""
+        """Return the cached credentials for ``tls``. Each channel that uses them watches their files."""
         found = self._credentials.get(tls)
         if found is None:
             found = self._credentials[tls] = Credentials.for_client(tls)
         return found
 
     def take(self, key: Hashable, make: Callable[[], Subchannel], observer: Callable[[Subchannel], None]) -> Subchannel:
-        """Return the subchannel of ``key``, made by ``make`` if it is the first; ``observer`` is told of its states."""
+        """Acquire the subchannel for ``key``, creating it with ``make`` if needed, and add a state ``observer``."""
         if self._tasks is None:
             raise ConfigurationError("the pool of subchannels is not open: use it inside 'async with'")
         subchannel = self._by_key.get(key)
         if subchannel is None:
             subchannel = self._by_key[key] = make()
             subchannel.start(self._tasks)
-        # A new tuple: an observer that is being told may take or give back a
-        # subchannel, and the round goes on over the old.
+        # Replace the tuple instead of mutating it: this may run while the observers are being notified.
         subchannel.observers = (*subchannel.observers, observer)
         self._users[key] = self._users.get(key, 0) + 1
         return subchannel
 
     def give_back(self, key: Hashable, observer: Callable[[Subchannel], None]) -> None:
-        """Say that a user does not need the subchannel of ``key``; without any it takes no more calls and ends."""
+        """Release the subchannel for ``key``. After its last release it drains and closes."""
         subchannel = self._by_key[key]
         subchannel.observers = tuple(one for one in subchannel.observers if one != observer)
         self._users[key] -= 1
-        # Nobody else calls this address, in whichever channel.
         if not self._users[key]:
             del self._by_key[key], self._users[key]
-            # It finishes its calls in the pool, which has to know it to wait for it, and only for as long as it lives.
+            # Track it until it has drained, so that wait_idle() covers it.
             self._retired = {one: None for one in self._retired if one.lives}
             self._retired[subchannel] = None
             subchannel.retire()
 
     def close(self) -> None:
-        """End all connections, and fail the calls on them."""
+        """Close all connections, failing their open calls."""
         for subchannel in (*self._by_key.values(), *self._retired):
             subchannel.close()
 
     async def wait_idle(self) -> None:
-        """Wait until no connection is open or ending."""
+        """Wait until no connection is open or draining."""
         for subchannel in (*self._by_key.values(), *self._retired):
             await subchannel.wait_idle()
 

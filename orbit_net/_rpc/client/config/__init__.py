@@ -1,4 +1,4 @@
-"""What is configured for each method, in gRPC's JSON or in Python."""
+"""The service config: per-method settings, in Python or gRPC's JSON."""
 
 from typing import TYPE_CHECKING
 

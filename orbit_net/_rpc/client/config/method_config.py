@@ -1,4 +1,4 @@
-"""What a service config says of some methods.
+"""The per-method entries of a service config.
 
 Source: gRPC *service_config.md*, ``grpc.service_config.MethodConfig``.
 """
@@ -17,17 +17,22 @@ from orbit_net.errors import ConfigurationError
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodConfig:
-    """What holds for some methods.
+    """Service config settings for a set of methods. Durations are seconds or :class:`~datetime.timedelta`.
 
-    ``names`` are ``"package.Service/Method"``, ``"package.Service"`` for all methods of a service that are not named
-    themselves, or ``""`` for all the others. ``timeout`` in seconds or as a timedelta: a call ends by the earlier of it
-    and its own. ``wait_for_ready`` holds for calls that do not say it themselves. Message sizes in bytes: the smaller
-    of these and the channel's limits counts. With neither ``retry`` nor ``hedging``, which exclude each other, a call
-    is tried again only while the server cannot have seen it.
+    Without ``retry`` or ``hedging``, only transparent retries are made.
 
-    ``attempt_timeout`` (seconds or a timedelta) limits each attempt of a call with one reply, waiting for a connection
-    included: then it fails with DEADLINE_EXCEEDED, which ``retry`` may take up within the time of the call. The server
-    is told the time of the attempt. It is not in gRPC's JSON, and excludes ``hedging``.
+    Args:
+        names: ``"package.Service/Method"``, ``"package.Service"`` for a service's other methods, or ``""`` for the
+            default.
+        timeout: Time limit of a call. If the call has its own, the earlier one applies.
+        wait_for_ready: The default for calls that do not specify it.
+        max_request_message: Request size limit in bytes. If the channel has one too, the smaller applies.
+        max_response_message: Response size limit in bytes. The smaller of this and the channel's applies.
+        retry: The retry policy. Cannot be combined with ``hedging``.
+        hedging: The hedging policy.
+        attempt_timeout: Time limit of each attempt of a call with a unary response, including the wait for a
+            connection. It is sent as ``grpc-timeout``, and expiry is a DEADLINE_EXCEEDED that ``retry`` may retry. Not
+            part of gRPC's JSON; cannot be combined with ``hedging``.
     """
 
     names: tuple[str, ...] = ("",)
@@ -41,7 +46,7 @@ class MethodConfig:
 
     def __post_init__(self) -> None:
         names: Any = self.names
-        # A single name would be taken for a name for each of its letters.
+        # A bare string would be iterated as single letters.
         if isinstance(names, str):
             raise invalid_argument("MethodConfig.names", names, "a tuple of names")
         object.__setattr__(self, "names", tuple(names))

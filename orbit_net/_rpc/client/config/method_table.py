@@ -1,4 +1,4 @@
-"""The methods of a channel: the header block of each, and what the service config says of it."""
+"""A channel's cache of per-method request headers and settings."""
 
 from __future__ import annotations
 
@@ -20,10 +20,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One method of one channel, remembered by its ``path``.
+    """The request headers and effective settings of one method on one channel.
 
-    ``timeout`` and ``attempt_timeout`` in seconds. ``max_send`` is the limit that counts; ``max_receive`` is None where
-    the connection's does.
+    Timeouts are in seconds. ``max_receive`` is None if the connection's limit applies.
     """
 
     path: str
@@ -45,11 +44,10 @@ def configured(
     settings: ChannelSettings,
     compression: str | None,
 ) -> Method:
-    """Return the method as the channel's settings and its service config say; ``compression`` is for its requests."""
+    """Combine the channel's settings with the method's service config. ``compression`` applies to requests."""
     if config is None:
         return Method(path, template, None, False, settings.max_send_message, None, None, compression)
-    # service_config.proto: where the application has a limit too, the smaller counts. The owner of a service may not
-    # make a client take more than it has room for.
+    # The smaller limit applies (service_config.proto): a service config cannot raise the client's own.
     sizes = [size for size in (settings.max_send_message, config.max_request_message) if size is not None]
     response = config.max_response_message
     return Method(
@@ -69,15 +67,14 @@ def configured(
 USER_AGENT: Final = (
     f"grpc-python-orbit-net/{__version__} ({platform.python_implementation().lower()} {platform.python_version()})"
 )
-_REMEMBERED_METHODS: Final = 1_024
+_MAX_METHODS: Final = 1_024
 
 
 class MethodTable:
-    """The methods that calls have asked for, each made once: encoding its headers costs more than the call's own.
+    """A cache of :class:`Method` objects, so that each method's headers are encoded once.
 
-    ``known`` has those whose requests are compressed as the channel says by their path alone, the others by path and
-    encoding. It stays the same object: a call looks there before it asks :meth:`find`. ``config`` is the service config
-    that holds at the moment.
+    ``known`` is keyed by path, or by path and encoding where a call overrides the channel's compression. It is always
+    the same object, which calls read directly. ``config`` is the service config in effect.
     """
 
     __slots__ = ("_content_type", "_scheme", "_settings", "_user_agent", "authority", "config", "known")
@@ -94,13 +91,13 @@ class MethodTable:
         self._user_agent = (settings.user_agent or USER_AGENT).encode()
 
     def find(self, path: str) -> Method:
-        """Return the method ``/package.Service/Method``; raises :class:`LocalProtocolError` for what is no path."""
+        """Return the method at ``path``. Raises :class:`LocalProtocolError` for an invalid path."""
         return self.known.get(path) or self._make(path, path, self._settings.compression)
 
     def find_encoded(self, path: str, compression: str) -> Method:
-        """Return the method for calls that compress by ``compression``, whatever the others do; "identity": not at all.
+        """Return the method at ``path`` with a specific request compression; "identity" means none.
 
-        Raises :class:`LocalProtocolError` for an encoding that is not known.
+        Raises :class:`LocalProtocolError` for an unknown encoding.
         """
         encoding = None if compression == IDENTITY else compression
         if encoding == self._settings.compression:
@@ -114,14 +111,13 @@ class MethodTable:
     def _make(self, key: str | tuple[str, str | None], path: str, compression: str | None) -> Method:
         if not (path.startswith("/") and path.isascii() and path.isprintable() and " " not in path):
             raise LocalProtocolError(f"the method {path!r} is not of the form /package.Service/Method")
-        # Only a program that makes up its paths, a proxy say, comes to so many; the few it uses are soon made again.
-        if len(self.known) >= _REMEMBERED_METHODS:
+        # Only generated paths, as in a proxy, reach the limit. Frequently used entries are soon rebuilt.
+        if len(self.known) >= _MAX_METHODS:
             self.known.clear()
         template = HeaderTemplate(
             [
-                # Pseudo-headers first (RFC 9113 §8.3). "te: trailers" is not for the server but for
-                # what stands before it: PROTOCOL-HTTP2 has it so that proxies that would drop the
-                # trailers, and the status in them, are found out.
+                # Pseudo-headers first (RFC 9113 §8.3). "te: trailers" detects proxies that would drop the trailers
+                # (PROTOCOL-HTTP2).
                 (b":method", b"POST"),
                 (b":scheme", self._scheme),
                 (b":path", path.encode()),
@@ -137,12 +133,12 @@ class MethodTable:
         return method
 
     def configure(self, config: ServiceConfig) -> None:
-        """Take another service config; calls that have begun go on by the one they began with."""
+        """Apply a new service config. Existing calls keep the old one."""
         self.config = config
         self.known.clear()
 
     def bare(self, content_type: bytes) -> MethodTable:
-        """Return an empty table of the same channel for messages of another codec, with no service config."""
+        """Return an empty table for the same channel, with another content type and no service config."""
         return MethodTable(
             ServiceConfig(),
             self._settings,

@@ -1,7 +1,7 @@
-"""Reads the JSON form of a service config.
+"""Parser for the JSON form of a service config.
 
-Source: the JSON mapping of protobuf for ``grpc.service_config.ServiceConfig``: numbers may be strings, a duration is
-text in seconds, a status is a name or a number.
+It follows the protobuf JSON mapping of ``grpc.service_config.ServiceConfig``: numbers may be strings, a duration is a
+string in seconds, and a status is a name or a number. Invalid values raise :class:`ConfigurationError` with their path.
 """
 
 from __future__ import annotations
@@ -40,37 +40,33 @@ _log: Final = logging.getLogger("orbit_net.client")
 Config = TypeVar("Config")
 
 
-# A value of a JSON document that knows where it stands, and the scalars that protobuf's JSON mapping has.
-#
-# Numbers may be strings, a duration is text in seconds.
-
 _DURATION = re.compile(r"(\d{1,12}(?:\.\d{0,9})?|\.\d{1,9})s", re.ASCII).fullmatch
 
 
 def text(node: Node) -> str:
-    """Return a string; refuses anything else."""
+    """Parse a string."""
     return node.value if isinstance(node.value, str) else node.refuse("a string")
 
 
 def boolean(node: Node) -> bool:
-    """Return true or false; refuses anything else."""
+    """Parse a boolean."""
     return node.value if isinstance(node.value, bool) else node.refuse("true or false")
 
 
 def integer(node: Node) -> int:
-    """Return an integer, which may be written as text; refuses anything else."""
+    """Parse an integer, which may be written as a string."""
     value = node.value
-    # ``isdigit`` alone takes digits of every script, and also ``²``, which ``int`` refuses.
+    # isdigit() alone accepts non-ASCII digits such as "²", which int() rejects.
     if isinstance(value, str) and value.isascii() and value.isdigit():
         return int(value)
-    # The JSON mapping of protobuf takes 5.0 and 5e0 for 5: JavaScript, say, has one kind of number.
+    # The protobuf JSON mapping accepts 5.0 and 5e0 as integers.
     if isinstance(value, float) and value.is_integer():
         return int(value)
     return value if isinstance(value, int) and not isinstance(value, bool) else node.refuse("an integer")
 
 
 def number(node: Node) -> float:
-    """Return a number, which may be written as text; refuses anything else."""
+    """Parse a number, which may be written as a string."""
     value = node.value
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return value
@@ -81,30 +77,30 @@ def number(node: Node) -> float:
 
 
 def duration(node: Node) -> float:
-    """Return seconds; refuses anything else."""
+    """Parse a duration into seconds."""
     match = _DURATION(node.value) if isinstance(node.value, str) else None
     return float(match[1]) if match else node.refuse("a duration in seconds such as '1.5s'")
 
 
 class Node:
-    """A value and where it stands."""
+    """A JSON value and its path in the document."""
 
     def __init__(self, path: str, value: Any) -> None:
         self.path = path
         self.value = value
 
     def refuse(self, allowed: str) -> NoReturn:
-        """Raise :class:`ConfigurationError` that says what is allowed here."""
+        """Raise :class:`ConfigurationError` with the path, the value and what is ``allowed``."""
         where = self.path.lstrip(".") or "it"
         raise ConfigurationError(f"service config: {where} is {shown(self.value)}; it must be {allowed}")
 
     @property
     def mapping(self) -> Mapping[str, Any]:
-        """The object that stands here; refuses anything else."""
+        """The value, which must be a JSON object."""
         return self.value if isinstance(self.value, Mapping) else self.refuse("an object")
 
     def only(self, *keys: str) -> Mapping[str, Any]:
-        """Return this object; refuses any other value. Other keys are ignored, as in gRPC, with a warning."""
+        """Return the value as an object. Keys other than ``keys`` are ignored, as in gRPC, with a warning."""
         for key in self.mapping:
             if key not in keys:
                 path = f"{self.path}.{key}".lstrip(".")
@@ -114,45 +110,43 @@ class Node:
         return self.mapping
 
     def required(self, key: str, read: Callable[[Node], Any]) -> Any:
-        """Return what ``read`` makes of a key that must be there."""
+        """Parse a required key with ``read``."""
         if self.mapping.get(key) is None:
             self.refuse(f"an object with {key}")
         return read(Node(f"{self.path}.{key}", self.mapping[key]))
 
     def optional(self, key: str, read: Callable[[Node], Any]) -> Any:
-        """A null is as good as no key (JSON mapping of protobuf)."""
+        """Parse an optional key with ``read``. A null counts as absent (protobuf JSON mapping)."""
         return None if self.mapping.get(key) is None else self.required(key, read)
 
     def items(self, key: str) -> list[Node]:
-        """Return the elements of a list; none without the key."""
+        """Return the elements of the list at ``key``; empty if the key is absent."""
         values = self.mapping.get(key)
         if values is not None and not isinstance(values, list):
             Node(f"{self.path}.{key}", values).refuse("a list")
         return [Node(f"{self.path}.{key}[{i}]", value) for i, value in enumerate(values or ())]
 
     def make(self, kind: Callable[..., Made], **fields: Any) -> Made:
-        """Make the object of this node; what it refuses is told with the path."""
+        """Construct ``kind``, adding this node's path to any validation error."""
         try:
             return kind(**fields)
-        # Without the cause, which says the same again without the path.
+        # Drop the cause, which only repeats the message.
         except ConfigurationError as error:
             where = self.path.lstrip(".")
             raise ConfigurationError(f"service config{': ' + where if where else ''}: {error}") from None
 
 
-# Reads ``loadBalancingConfig`` of a service config.
-#
-# Source: ``grpc.service_config.LoadBalancingConfig`` and the gRFCs A42, A48, A50, A58, A62, A76.
+# --- loadBalancingConfig (gRFCs A42, A48, A50, A58, A62, A76) ------------------------------------
 
 _RING_CAP: Final = 4_096
-"""Larger ring sizes in a service config count as this one (gRFC A42)."""
+"""Ring sizes in a service config are clamped to this (gRFC A42)."""
 _MIN_PERIOD: Final = 0.1
-"""Shorter periods of timers count as this one (gRFC A58), in seconds."""
+"""Shortest timer period in seconds; shorter ones are raised to it (gRFC A58)."""
 
 
 def read_balancing(nodes: Sequence[Node]) -> Balancing | None:
-    """Return the first policy of the list that is known; None of an empty list, or of a list of unknown ones."""
-    # All of them before one is chosen: a list that is wrong is refused whichever policies are known here.
+    """Return the first supported policy in the list, or None if there is none."""
+    # Check all entries first, so that a malformed list fails regardless of which policies are supported.
     for node in nodes:
         if len(node.mapping) != 1:
             node.refuse("an object with one key, the name of the policy")
@@ -165,7 +159,7 @@ def read_balancing(nodes: Sequence[Node]) -> Balancing | None:
 
 
 def _given(node: Node, *others: str, **readers: tuple[str, Callable[[Node], Any]]) -> dict[str, Any]:
-    """Return what the node says; what it does not say is left to the defaults, and ``others`` to the caller."""
+    """Parse the keys that are present into keyword arguments. ``others`` are keys that the caller parses."""
     node.only(*(key for key, _ in readers.values()), *others)
     values = {name: node.optional(key, read) for name, (key, read) in readers.items()}
     return {name: value for name, value in values.items() if value is not None}
@@ -209,7 +203,7 @@ def _ring_hash(node: Node) -> RingHash:
     given = {"max_ring_size": MAX_RING_SIZE} | {name: value for name, value in given.items() if value}
     if "header" in given:
         given["header"] = given["header"].lower()
-    # The ring of the gRFC: the JSON may be that of clients in other languages too.
+    # Use the gRFC's ring, which clients in other languages may share through this config.
     ring = node.make(RingHash, **given, places=None)
     return replace(
         ring, min_ring_size=min(ring.min_ring_size, _RING_CAP), max_ring_size=min(ring.max_ring_size, _RING_CAP)
@@ -229,7 +223,7 @@ def _outlier_detection(node: Node) -> OutlierDetection:
     )
     if given.get("interval") == 0:
         given["interval"] = _MIN_PERIOD
-    # In gRPC's JSON a rule that is not there is off; the class in Python has one on.
+    # In JSON an absent rule is disabled, whereas the Python class enables this one by default.
     given["success_rate"] = node.optional("successRateEjection", _success_rate)
     child = read_balancing(node.items("childPolicy"))
     return node.make(OutlierDetection, **given, **({} if child is None else {"child": child}))
@@ -270,7 +264,7 @@ _KEYS: Final = ("methodConfig", "retryThrottling", "loadBalancingConfig", "loadB
 
 
 def read_service_config(config: str | Mapping[str, Any], kind: Callable[..., Config]) -> Config:
-    """Return what ``kind`` makes of the fields of ``config``; see ``ServiceConfig.from_json``, whose class is given."""
+    """Parse ``config`` and construct ``kind`` from its fields. See ``ServiceConfig.from_json``."""
     if isinstance(config, str):
         try:
             config = read_json(config.removeprefix("\ufeff"))
@@ -296,8 +290,7 @@ def _health_check(node: Node) -> str | None:
 
 def _policies(root: Node) -> list[str]:
     names = [name for node in root.items("loadBalancingConfig") for name in node.mapping]
-    # The older field counts only where the newer is empty (service_config.proto). It is an enum there, which JSON
-    # writes in capitals, while policies have names in lower case.
+    # The deprecated field applies only if the new one is empty (service_config.proto). It is an upper-case enum.
     older = None if names else root.optional("loadBalancingPolicy", _policy_name)
     return [older] if older else names
 
@@ -319,7 +312,7 @@ def _method(node: Node) -> MethodConfig:
         "retryPolicy",
         "hedgingPolicy",
     )
-    # A oneof in service_config.proto: a call is either sent again after a failure, or before one.
+    # These are a oneof in service_config.proto.
     if node.mapping.get("hedgingPolicy") is not None and node.mapping.get("retryPolicy") is not None:
         node.refuse("an object with one of retryPolicy and hedgingPolicy, not both")
     return node.make(
@@ -338,7 +331,7 @@ def _name(node: Node) -> str:
     node.only("service", "method")
     service = node.optional("service", text) or ""
     method = node.optional("method", text) or ""
-    # service_config.proto: an empty service is "all services", and a method of all services is none.
+    # An empty service means all services, and cannot be combined with a method (service_config.proto).
     if method and not service:
         node.refuse("a name whose method comes with its service")
     return f"{service}/{method}" if method else service

@@ -1,7 +1,4 @@
-"""What the owner of a method says of its calls' further attempts: retries, hedges, and the tokens that both cost.
-
-Source: gRFC A6, which excludes retries and hedges of one method.
-"""
+"""The retry, hedging and retry throttling policies of a service config (gRFC A6)."""
 
 from __future__ import annotations
 
@@ -21,13 +18,16 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """When a call of a method is tried again, and how long after the failure. Backoffs in seconds or as
-    :class:`~datetime.timedelta`.
+    """A retry policy (gRFC A6). There are no defaults: only the method's owner knows whether retrying is safe.
 
-    ``max_attempts`` counts the first attempt too: at least 2, and more than 5 are 5 unless the channel allows more
-    (``RetrySettings.max_attempts``). The n-th retry waits for
-    ``initial_backoff * backoff_multiplier ** (n - 1)``, at most ``max_backoff``, varied by ± 20 %. There are no
-    defaults, as in gRFC A6: whether trying again is harmless is for the owner of the method to say.
+    The n-th retry waits ``min(initial_backoff * backoff_multiplier ** (n - 1), max_backoff)``, with ±20 % jitter.
+
+    Args:
+        max_attempts: Attempts including the first; at least 2. Capped by ``RetrySettings.max_attempts`` (default 5).
+        initial_backoff: The first delay, in seconds or as a timedelta.
+        max_backoff: The longest delay, in seconds or as a timedelta.
+        backoff_multiplier: The factor by which the delay grows.
+        retryable_status_codes: The statuses that are retried.
     """
 
     max_attempts: int
@@ -50,19 +50,22 @@ class RetryPolicy:
 
     @property
     def attempts(self) -> int:
-        """How many attempts a call really has on a channel of the default settings: ``max_attempts``, at most 5."""
+        """The effective number of attempts with default channel settings: ``max_attempts``, capped at 5."""
         return min(self.max_attempts, MAX_ATTEMPTS)
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HedgingPolicy:
-    """When a call of a method is sent again although the attempts before it may still succeed.
+    """A hedging policy (gRFC A6): send further attempts without waiting for earlier ones to fail.
 
-    The next attempt is sent ``hedging_delay`` (seconds or a :class:`~datetime.timedelta`) after the one before it, or
-    at once when one of them has failed with one of ``non_fatal_status_codes``; any other failure ends the call. The
-    first answer wins and the other attempts are cancelled, which comes too late for some: only what may run more than
-    once may be hedged. A delay of 0 sends all of ``max_attempts`` together: at least 2, and more than 5 are 5.
+    The first response wins, and the other attempts are cancelled. The server may still execute them, so hedge only
+    idempotent methods.
+
+    Args:
+        max_attempts: Attempts including the first; at least 2, and capped at 5.
+        hedging_delay: Time between attempts, in seconds or as a timedelta. 0 sends them all together.
+        non_fatal_status_codes: Statuses that start the next attempt immediately. Any other failure ends the call.
     """
 
     max_attempts: int
@@ -77,17 +80,17 @@ class HedgingPolicy:
 
     @property
     def attempts(self) -> int:
-        """How many attempts a call really has at most: ``max_attempts``, at most 5."""
+        """The effective number of attempts: ``max_attempts``, capped at 5."""
         return min(self.max_attempts, MAX_ATTEMPTS)
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryThrottling:
-    """The tokens of a channel: each retryable or non-fatal failure takes one, each success gives ``token_ratio`` back.
+    """A per-channel token bucket that stops retries and hedges while too many calls fail (gRFC A6).
 
-    Calls are tried again or hedged only while more than half of ``max_tokens`` (1 to 1,000) are left, so a server that
-    is down is not asked many times over. Of ``token_ratio`` three decimals count.
+    Each retryable or non-fatal failure costs one token, and each success returns ``token_ratio`` (truncated to three
+    decimals). Retries and hedges are allowed while more than half of ``max_tokens`` (1 to 1,000) remain.
     """
 
     max_tokens: int

@@ -1,4 +1,4 @@
-"""The service config: what a channel does for each method, in Python or as gRPC's own JSON.
+"""The service config: a channel's per-method settings and load balancing policy.
 
 Source: gRPC *service_config.md*, ``grpc.service_config.ServiceConfig`` and gRFC A6.
 """
@@ -23,11 +23,15 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceConfig:
-    """What a channel does for each method, and the tokens that all of them share.
+    """A gRPC service config: per-method settings, retry throttling and load balancing.
 
-    ``load_balancing`` keeps the names of the policies asked for; the first known one is used, with its defaults unless
-    ``balancing`` says it in full. ``health_check`` is the service whose health each backend of a policy that has
-    several is asked for, the empty name that of the whole server, None nobody's (gRFC A17).
+    Args:
+        methods: The per-method settings. Each name may appear once.
+        throttling: The retry throttle that all methods share.
+        load_balancing: Policy names in order of preference. The first supported one is used, with its defaults.
+        balancing: A fully configured policy. Overrides ``load_balancing``.
+        health_check: The service name for client-side health checking (gRFC A17): "" for the whole server, None to
+            disable it. Pick first ignores it.
 
     Example::
 
@@ -64,9 +68,9 @@ class ServiceConfig:
             raise invalid_argument("ServiceConfig.health_check", health, "the name of a service, '' or None")
 
     def _check_parts(self) -> None:
-        # Most channels have the empty config, and load nothing of what others are made of.
+        # Most channels have an empty config, and skip these imports.
         if self.methods or self.throttling is not None:
-            from orbit_net._rpc.client.config.method_config import MethodConfig  # noqa: PLC0415 - the reason is above
+            from orbit_net._rpc.client.config.method_config import MethodConfig  # noqa: PLC0415
             from orbit_net._rpc.client.config.retry_policy import RetryThrottling  # noqa: PLC0415
 
             instance("ServiceConfig.throttling", self.throttling, RetryThrottling)
@@ -75,18 +79,17 @@ class ServiceConfig:
 
     @classmethod
     def from_json(cls, config: str | Mapping[str, Any]) -> ServiceConfig:
-        """Return what gRPC's JSON says, as text or as the mapping that ``json.loads`` gives.
+        """Parse gRPC's JSON service config, given as text or as an already parsed mapping.
 
-        Raises :class:`ConfigurationError` with the path and the value of what is wrong, and what is allowed there.
-        Unknown keys are ignored, as in gRPC, with a warning in the log because they may be misspelt. An unknown policy
-        in ``loadBalancingConfig`` is skipped for the next one.
+        Unknown keys are ignored, as in gRPC, and logged as warnings. Unknown policies in ``loadBalancingConfig`` are
+        skipped. Raises :class:`ConfigurationError` with the path of an invalid value.
         """
         from orbit_net._rpc.client.config.parser import read_service_config  # noqa: PLC0415 - few have JSON
 
         return read_service_config(config, cls)
 
     def method(self, path: str) -> MethodConfig | None:
-        """Return what holds for ``/package.Service/Method``: its own name, else its service's, else the default."""
+        """Return the config for ``/package.Service/Method``: the method's own, else its service's, else the default."""
         name = path.removeprefix("/")
         by_name = self._by_name
         return by_name.get(name) or by_name.get(name.rpartition("/")[0]) or by_name.get("")

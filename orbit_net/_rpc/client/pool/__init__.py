@@ -1,4 +1,4 @@
-"""Connections to many endpoints: how many, how old, how well they do, and when one is left alone."""
+"""A connection pool for many endpoints, with circuit breakers and statistics."""
 
 from orbit_net._rpc.client.pool.breaker import BreakerPolicy, BreakerState
 from orbit_net._rpc.client.pool.config import TransportConfig

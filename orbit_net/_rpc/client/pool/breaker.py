@@ -1,8 +1,10 @@
-"""A circuit breaker: leaves an endpoint alone that fails, and comes back to it by degrees. Pure: time is an argument.
+"""A circuit breaker with gradual recovery. Does no I/O; the time is an argument.
 
-CLOSED ──failures in a row──▶ OPEN ──isolation over──▶ HALF_OPEN ──probes succeed──▶ CLOSED
-                               ▲                          │
-                               └───────a probe fails──────┘
+::
+
+    CLOSED ──consecutive failures──▶ OPEN ──isolation ends──▶ HALF_OPEN ──probes succeed──▶ CLOSED
+                                      ▲                          │
+                                      └───────a probe fails──────┘
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class BreakerState(Enum):
-    """What a circuit breaker does with calls: lets them through, refuses them, or lets a few try."""
+    """The state of a circuit breaker: CLOSED allows calls, OPEN rejects them, HALF_OPEN allows a few probes."""
 
     CLOSED = "closed"
     OPEN = "open"
@@ -38,13 +40,16 @@ class BreakerState(Enum):
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BreakerPolicy:
-    """When an endpoint is isolated, and for how long. Times in seconds, or as :class:`~datetime.timedelta`.
+    """Settings of a pool's per-endpoint circuit breaker. Durations are seconds or :class:`~datetime.timedelta`.
 
-    After ``failures`` in a row (five, as Orbit's documentation counts) the endpoint gets no calls for ``isolation``
-    seconds; then the pool connects to it in the background, and isolates it anew when that fails. Five seconds are
-    about what a restart takes, and however long an outage was, it is noticed within them that it is over. With
-    ``max_isolation`` the isolation doubles each time up to that; None lets it be. When the endpoint is back, one call
-    at a time is let through, with each success twice as many, and beyond ``probes`` at a time all of them.
+    When the isolation ends, the pool tries to connect in the background, and reopens the circuit if that fails.
+    Otherwise one call at a time is allowed, and each success doubles that limit.
+
+    Args:
+        failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit.
+        isolation: How long an open circuit rejects calls.
+        max_isolation: If set, the isolation doubles on each reopening, up to this value.
+        probes: The circuit closes once the limit on concurrent calls exceeds this.
     """
 
     failures: int = 5
@@ -62,29 +67,29 @@ class BreakerPolicy:
             )
 
     def length(self, openings: int) -> float:
-        """Return the seconds of the isolation that ``openings`` without a recovery came before."""
+        """Return the isolation in seconds after ``openings`` earlier openings without a recovery."""
         if self.max_isolation is None:
             return self.isolation
         return min(self.isolation * 2.0 ** min(openings, 64), self.max_isolation)
 
 
 class CircuitBreaker:
-    """The breaker of one endpoint; ``on_move(before, after)`` is called when it has another state, and must not raise.
+    """The circuit breaker of one endpoint. ``on_move(before, after)`` reports state changes and must not raise.
 
-    A call asks by :meth:`begin` and hands what it got to one of the methods that end it; an answer of a call that began
-    before the last change of state says nothing any more.
+    A call gets a ticket from :meth:`begin` and passes it back with its result. Results of calls that started before the
+    last state change are ignored.
     """
 
     __slots__ = (
         "_allowance",
-        "_asked",
+        "_deadline",
         "_failures",
+        "_generation",
+        "_last_probe",
         "_on_move",
         "_openings",
         "_policy",
         "_probing",
-        "_turn",
-        "_until",
         "state",
     )
 
@@ -94,74 +99,70 @@ class CircuitBreaker:
         self.state = BreakerState.CLOSED
         self._policy = policy
         self._on_move = on_move
-        self._turn = 0
+        self._generation = 0
         self._failures = 0
         self._openings = 0
-        self._until = 0.0
+        self._deadline = 0.0
         self._allowance = 0
         self._probing = 0
-        self._asked = 0.0
+        self._last_probe = 0.0
 
     def refuses(self, now: float) -> bool:
-        """Whether the endpoint is isolated now; asking uses nothing up."""
-        return self.state is BreakerState.OPEN and now < self._until
+        """Return whether the circuit rejects calls now. Does not consume a probe."""
+        return self.state is BreakerState.OPEN and now < self._deadline
 
     def isolated(self, now: float) -> float | None:
-        """Return the seconds until the endpoint may be tried; None while its circuit is not open."""
-        return max(0.0, self._until - now) if self.state is BreakerState.OPEN else None
+        """Return the remaining isolation in seconds; None unless the circuit is open."""
+        return max(0.0, self._deadline - now) if self.state is BreakerState.OPEN else None
 
     def begin(self, now: float) -> int | None:
-        """Return the ticket of a call that may begin, or None for one that may not."""
-        # The ticket is the number of the state that the call began in. Answers come late, and say something of then:
-        #
-        #     call A begins      five others fail: OPEN        a probe succeeds: CLOSED
-        #     A has waited for its deadline, and fails only now: that was the outage, which is over
-        #
+        """Return a ticket if a call may start, else None."""
+        # The ticket is the current generation. A call that started before an outage may time out after the recovery,
+        # and must not reopen the circuit.
         if self.state is BreakerState.CLOSED:
-            return self._turn
+            return self._generation
         if self.refuses(now):
             return None
         if self.state is BreakerState.OPEN:
             self._enter(BreakerState.HALF_OPEN)
             self._allowance, self._probing = 1, 0
-        elif self._probing >= self._allowance and now < self._asked + self._policy.isolation:
-            return None  # a probe that takes longer than the isolation does not keep others from trying
+        elif self._probing >= self._allowance and now < self._last_probe + self._policy.isolation:
+            return None  # but a probe that outlasts the isolation does not block further probes
         self._probing += 1
-        self._asked = now
-        return self._turn
+        self._last_probe = now
+        return self._generation
 
     def succeeded(self, ticket: int) -> None:
-        """The endpoint answered."""
-        if ticket != self._turn:
+        """Record that the endpoint responded."""
+        if ticket != self._generation:
             return
         self._failures = 0
         if self.state is BreakerState.HALF_OPEN:
             self._probing -= 1
-            # By degrees: a node that has just restarted would be pushed over again by all that has waited for it.
+            # Ramp up gradually, so that a backlog does not overload a node that has just restarted.
             self._allowance *= 2
             if self._allowance > self._policy.probes:
                 self._openings = 0
                 self._enter(BreakerState.CLOSED)
 
     def failed(self, ticket: int, now: float) -> None:
-        """The endpoint did not answer; an isolation that follows counts from ``now``."""
-        if ticket != self._turn:
+        """Record that the endpoint did not respond. Any resulting isolation starts at ``now``."""
+        if ticket != self._generation:
             return
         self._failures += 1
         if self.state is BreakerState.HALF_OPEN or self._failures >= self._policy.failures:
-            self._until = now + self._policy.length(self._openings)
+            self._deadline = now + self._policy.length(self._openings)
             self._openings += 1
             self._enter(BreakerState.OPEN)
 
     def abandoned(self, ticket: int) -> None:
-        """The caller left before there was an answer, which says nothing about the endpoint."""
-        # The place goes to another probe; nothing has been learnt.
-        if ticket == self._turn and self.state is BreakerState.HALF_OPEN:
+        """Record that a call ended without a result, which frees its probe slot."""
+        if ticket == self._generation and self.state is BreakerState.HALF_OPEN:
             self._probing -= 1
 
     def _enter(self, state: BreakerState) -> None:
         before, self.state = self.state, state
-        self._turn += 1
+        self._generation += 1
         self._failures = 0
         if self._on_move is not None and before is not state:
             self._on_move(before, state)

@@ -1,4 +1,4 @@
-"""The transport settings that Orbit's network layer documents, and what they mean for channels and calls."""
+"""Orbit's transport settings, and their mapping to channel settings and a service config."""
 
 from __future__ import annotations
 
@@ -15,39 +15,35 @@ from orbit_net._rpc.http2 import KeepaliveSettings
 from orbit_net.status import Status
 
 RETRYABLE = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
-"""What is tried again: lost and refused connections, a server's timeout, a server that is overloaded."""
+"""The statuses that are retried: connection failures, timeouts and overload."""
 
 _MAX_BACKOFF = 120.0
 _MAX_RECONNECT = 5.0
-"""Seconds between two attempts to connect while calls wait for a connection: a node that is back is found soon."""
+"""Longest reconnect backoff in seconds, so that a restarted node is found quickly."""
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportConfig:
-    """How a node talks to other nodes. Durations are seconds or :class:`~datetime.timedelta`, sizes are bytes.
+    """Settings for connections between nodes, with the defaults of Orbit's production configuration.
 
-    The defaults are those of Orbit's production configuration, except that silence is not probed where an optional
-    duration is None:
+    Durations are seconds or :class:`~datetime.timedelta`, and sizes are bytes. UNAVAILABLE, DEADLINE_EXCEEDED and
+    RESOURCE_EXHAUSTED are retried, so a call may execute more than once; pass ``retry=False`` if it must not.
 
-    - ``max_connections_per_endpoint``: a further connection is opened only while the open ones are full; 2 to 5 do for
-      development, 10 to 20 for production, up to 50 for a high throughput.
-    - ``connect_timeout``: for one attempt, up to the server's SETTINGS.
-    - ``request_timeout``: for one attempt of a call with one reply; two or three times the expected P99. An attempt
-      that takes longer is given up and the call tried again like one that failed, within its own timeout or deadline,
-      which is over all its attempts; it has none unless its caller names one. A stream of replies ends by its own
-      deadline only.
-    - ``keep_alive_interval``, ``keep_alive_timeout``: seconds of silence until a PING, and until the connection is
-      given up after it (20 for None). ``tcp_keepalive`` is the same for the system's own probes.
-    - ``max_message_size``: both ways.
-    - ``retry_attempts``: retries after the first attempt, 0 for none, as many as are asked for: gRPC's limit of five
-      attempts is lifted on the channels of these settings. Tried again are UNAVAILABLE, DEADLINE_EXCEEDED and
-      RESOURCE_EXHAUSTED, so a call may be carried out more than once; one that must not be is made with
-      ``retry=False``. The n-th retry waits for ``retry_backoff_initial * retry_backoff_multiplier ** (n - 1)``, varied
-      by ± 20 %, two minutes at most. A lost connection is made again by the next call, but not more often than once in
-      ``retry_backoff_initial``.
-    - ``http2_adaptive_window``: windows grow to what the line holds.
-    - ``max_header_list``: the size of a response's headers, and of its trailers.
+    Args:
+        max_connections_per_endpoint: Another connection is opened only while the existing ones are full.
+        connect_timeout: Time limit of one connection attempt, up to the server's SETTINGS.
+        request_timeout: Time limit of each attempt of a call with a unary response. An attempt that exceeds it is
+            retried within the call's own deadline, if it has one. Response streams are not limited.
+        keep_alive_interval: Idle time before a keepalive PING; None disables them.
+        keep_alive_timeout: Time to wait for the PING's acknowledgement; None means 20 seconds.
+        max_message_size: Size limit of request and response messages.
+        retry_attempts: Retries after the first attempt; 0 disables them. gRPC's cap of five attempts does not apply.
+        retry_backoff_initial: The first retry delay, and the shortest interval between reconnects.
+        retry_backoff_multiplier: The factor by which the delay grows, up to two minutes, with ±20 % jitter.
+        tcp_keepalive: Idle time before TCP keepalive probes; None disables them.
+        http2_adaptive_window: Grow the flow-control windows to the bandwidth-delay product.
+        max_header_list: Size limit of response headers, and of trailers.
     """
 
     max_connections_per_endpoint: int = 10
@@ -72,7 +68,7 @@ class TransportConfig:
         number("TransportConfig.retry_backoff_multiplier", self.retry_backoff_multiplier, 1)
 
     def channel_settings(self) -> ChannelSettings:
-        """Return the settings of each channel."""
+        """Return the equivalent channel settings."""
         initial, timeout = self.retry_backoff_initial, self.keep_alive_timeout
         return ChannelSettings(
             keepalive=KeepaliveSettings(
@@ -97,7 +93,7 @@ class TransportConfig:
         )
 
     def service_config(self, *, timeout: bool = True) -> ServiceConfig:
-        """Return the service config for every method; with ``timeout`` False, without ``request_timeout``."""
+        """Return the equivalent service config for all methods. ``timeout=False`` omits ``request_timeout``."""
         retry = None
         if self.retry_attempts:
             initial = self.retry_backoff_initial

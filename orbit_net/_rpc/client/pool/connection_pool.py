@@ -1,4 +1,4 @@
-"""A pool of connections to many endpoints, each with as many connections as its calls need."""
+"""The connection pool: connections to many endpoints, opened on demand and closed when idle."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ if TYPE_CHECKING:
 
 
 CLEANUP_INTERVAL: Final = 300.0
-"""Seconds between two cleanups in the background."""
+"""Seconds between background cleanups."""
 MAX_IDLE: Final = 600.0
-"""Seconds without calls after which the cleanup in the background closes a connection."""
+"""Idle seconds after which the background cleanup closes a connection."""
 
 _CLOSE_GRACE: Final = 2.0
 
@@ -71,15 +71,22 @@ def _argument(name: str) -> DeprecatedMember:
 
 @set_module("orbit_net.client")
 class ConnectionPool(Openable):
-    """Connections to endpoints, made when calls need them and kept while they do.
+    """A pool of connections to many endpoints, opened on demand and closed when idle.
 
-    ``breaker`` is the policy of the circuit breaker of each endpoint, None for none. ``balancing`` chooses among the
-    addresses of an endpoint that has several, for each call (:class:`~orbit_net.client.WeightedRoundRobin`, or
-    :class:`~orbit_net.client.LeastRequest` for the least connected); by default all go to the first that answers.
-    ``codec``, ``tls``, ``interceptors`` (see :mod:`orbit_net.interceptor`), ``proxy`` and ``authenticate`` (see
-    :class:`~orbit_net.client.ChannelSettings`) are for all channels; ``connector`` replaces the socket by a byte stream
-    for an endpoint; ``random`` varies delays, ``clock`` gives the time in seconds. Using it needs ``async with``;
-    leaving the block closes all connections.
+    Use it with ``async with``. Exiting the block closes all connections.
+
+    Args:
+        config: Limits, timeouts and retries.
+        breaker: The policy of each endpoint's circuit breaker; None disables them.
+        balancing: The policy for an endpoint with several addresses. The default is pick first.
+        codec: Encodes and decodes messages.
+        tls: Enables TLS.
+        interceptors: Client interceptors for all calls. See :mod:`orbit_net.interceptor`.
+        proxy: An HTTP CONNECT proxy, as for :class:`~orbit_net.client.Channel`.
+        connector: Opens a byte stream to an endpoint, instead of a socket.
+        authenticate: Called with each new connection. See :class:`~orbit_net.client.ChannelSettings`.
+        random: Random number generator for jitter.
+        clock: Returns the current time in seconds.
 
     Example::
 
@@ -145,10 +152,10 @@ class ConnectionPool(Openable):
         )
 
     async def open(self) -> Self:
-        """Begin; connections are made when they are asked for."""
+        """Open the pool and start its background tasks. Connections are opened on demand."""
         await self._owner.open()
         self._owner.start_soon(self._channels.watch)
-        self._owner.start_soon(self._clean_up_now_and_then)
+        self._owner.start_soon(self._clean_up_periodically)
         return self
 
     async def aclose(self) -> None:
@@ -163,19 +170,20 @@ class ConnectionPool(Openable):
 
     @property
     def running(self) -> bool:
-        """Whether it is open now, so that it can be used."""
+        """Whether the pool is open."""
         return self._owner.running
 
     async def get_connection(self, endpoint: str) -> PooledConnection:
-        """Return the connection to ``endpoint`` (a target of :class:`~orbit_net.client.Channel`), the same every time.
+        """Return the pooled connection for ``endpoint``, which is a :class:`~orbit_net.client.Channel` target.
 
-        Stubs take it like a channel; each call goes to the connection that has room for it, and the first one connects.
-        Raises :class:`ConfigurationError` for a bad endpoint, and :class:`ConnectError` while its circuit is open.
+        Pass it to a stub like a channel. Each call uses an underlying connection with a free stream, and the first call
+        connects. Raises :class:`ConfigurationError` for an invalid endpoint, and :class:`ConnectError` while its
+        circuit is open.
         """
         await anyio.lowlevel.checkpoint()
         connection = self._connections.get(endpoint)
         if connection is None:
-            resolver_for(endpoint)  # for what it raises: a bad endpoint is told here, and not by the first call
+            resolver_for(endpoint)  # validate now instead of on the first call
         found = self.endpoint(endpoint)
         if found.breaker is not None and found.breaker.refuses(self._context.clock()):
             raise ConnectError(f"the circuit to {endpoint} is open after repeated failures")
@@ -185,7 +193,7 @@ class ConnectionPool(Openable):
         return connection
 
     def endpoint(self, name: str) -> Endpoint:
-        """Return what is known of an endpoint; for the pool's own connections."""
+        """Return the state of an endpoint, creating it if necessary. Used by pooled connections."""
         if self.closed:
             raise NetworkError("the pool is closed")
         if not self._owner.opened:
@@ -201,34 +209,33 @@ class ConnectionPool(Openable):
         return tuple(member.channel for endpoint in self._endpoints.values() for member in endpoint.members)
 
     async def cleanup_idle_connections(self, max_idle: float | timedelta = MAX_IDLE) -> int:
-        """Close the connections without calls for ``max_idle`` seconds, or over their age; return how many.
+        """Close connections that are idle for ``max_idle`` seconds, or idle and too old. Return their number.
 
-        0 closes all that have no calls now. Does not wait for the ends of the connections.
+        0 closes all connections without calls. Does not wait for them to end.
         """
         await anyio.lowlevel.checkpoint()
         seconds = duration("max_idle", max_idle, zero=True, endless=True)
         closed = 0
         for name, endpoint in list(self._endpoints.items()):
             closed += endpoint.clean_up(seconds)
-            # In a cluster whose nodes come and go there is a new name for each; whoever still holds the connection
-            # finds the endpoint anew by its name.
-            if endpoint.forgettable(MAX_AGE):
+            # Evict unused endpoints, since node names come and go. A PooledConnection recreates its own by name.
+            if endpoint.evictable(MAX_AGE):
                 del self._endpoints[name]
                 self._connections.pop(name, None)
         return closed
 
-    async def _clean_up_now_and_then(self) -> None:
+    async def _clean_up_periodically(self) -> None:
         while True:
             await anyio.sleep(CLEANUP_INTERVAL)
             try:
                 closed = await self.cleanup_idle_connections()
-            except Exception:  # noqa: BLE001 - a clock of the user's may raise anything
+            except Exception:  # noqa: BLE001 - a custom clock may raise anything
                 _log.error("the cleanup of %r failed", self, exc_info=True)
             else:
                 _log.debug("closed %d idle connections of %r", closed, self, extra={"closed": closed})
 
     async def get_stats(self) -> PoolStats:
-        """Return the counts of this moment."""
+        """Return a snapshot of the pool's statistics."""
         await anyio.lowlevel.checkpoint()
         tally = self._context.tally
         endpoints = {name: endpoint.stats() for name, endpoint in self._endpoints.items()}

@@ -1,4 +1,4 @@
-"""What the endpoints of one pool share."""
+"""The pool state that its endpoints share."""
 
 from __future__ import annotations
 
@@ -17,11 +17,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolContext:
-    """What an endpoint needs of its pool.
+    """The state that all endpoints of a pool share.
 
-    ``breaker`` is the policy of the circuit breakers, None for none. ``tally`` is that of the whole pool,
-    ``clock`` gives the time in seconds, ``tasks`` run the channels that ``make_channel`` makes for a target,
-    until ``is_closed``.
+    ``tally`` counts the calls of the whole pool. Channels from ``make_channel`` run in ``tasks`` until ``is_closed``.
     """
 
     config: TransportConfig

@@ -1,4 +1,4 @@
-"""One endpoint of a pool: its connections, its circuit breaker and its counts."""
+"""One endpoint of a pool: its connections, circuit breaker and counters."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import anyio
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.pool.breaker import CircuitBreaker
-from orbit_net._rpc.client.pool.plan import Standing, plan
+from orbit_net._rpc.client.pool.plan import ConnectionLoad, plan
 from orbit_net._rpc.client.pool.probe import Prober
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 
 _UNKNOWN_CAPACITY: Final = 100
-"""How many calls a server is assumed to take at a time until it has said so, as clients of gRPC do."""
+"""The concurrent stream limit that is assumed until the server's SETTINGS arrive."""
 MAX_AGE: Final = 3_600.0
-"""Seconds after which a connection takes no more calls: a name may mean another machine by then."""
+"""Seconds after which a connection takes no new calls, so that DNS changes take effect."""
 
 
 class Member:
@@ -41,24 +41,24 @@ class Member:
         self.scope = anyio.CancelScope()
 
     async def run(self) -> None:
-        """Run what the channel does in the background until the member is closed."""
+        """Run the channel's background work until the member is closed."""
         with self.scope:
             await self.channel.run()
 
-    def standing(self) -> Standing:
-        """Return what the pool decides by."""
+    def load(self) -> ConnectionLoad:
+        """Return a snapshot of the connection's load and age."""
         capacity = self.channel.transport.capacity
-        # Before the first SETTINGS: with none assumed, each of the first calls would open a connection of its own.
+        # Without an assumed limit, each of the first calls would open its own connection.
         capacity = _UNKNOWN_CAPACITY if capacity is None else capacity
-        return Standing(self.active, capacity, self.created, self.tally.last_used)
+        return ConnectionLoad(self.active, capacity, self.created, self.tally.last_used)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.channel.close()
         self.scope.cancel()
 
     def stats(self) -> ConnectionStats:
-        """Return the counts of this moment."""
+        """Return a snapshot of the connection's statistics."""
         tally = self.tally
         return ConnectionStats(
             self.created, tally.last_used, self.active, tally.started, tally.errors, tally.latency * 1_000
@@ -66,7 +66,7 @@ class Member:
 
 
 class Endpoint:
-    """The connections to one endpoint. ``members`` are in the order of their opening."""
+    """The connections to one endpoint. ``members`` is ordered oldest first."""
 
     def __init__(self, name: str, context: PoolContext) -> None:
         self.name = name
@@ -74,30 +74,32 @@ class Endpoint:
         self.members: list[Member] = []
         self.tally = CallStats(context.clock())
         self.traffic = EndpointTraffic()
-        self.breaker = None if context.breaker is None else CircuitBreaker(context.breaker, partial(_moved, name))
+        self.breaker = (
+            None if context.breaker is None else CircuitBreaker(context.breaker, partial(_on_breaker_change, name))
+        )
         self._prober: Prober | None = None
         if self.breaker is not None:
             self._prober = Prober(self.breaker, self._next, context.clock, context.config.connect_timeout)
 
     def ready(self) -> None:
-        """Have at least one connection; opening it is left to the first call."""
+        """Ensure that there is at least one channel. The first call connects it."""
         if not self.members:
             self._open()
 
     def _next(self) -> Channel | None:
-        """Return the channel that the next call will take, to try the endpoint by; None when the pool is closed."""
-        # The prober may wake after that, and nobody would close what it opens.
+        """Return the channel that the next call would use, for probing; None if the pool is closed."""
+        # A channel opened after the pool is closed would leak.
         return None if self.context.is_closed() else self.take().channel
 
     def begin(self, now: float) -> int | None:
-        """Return the ticket of a call that may begin, or None while the circuit is open."""
+        """Return a circuit breaker ticket, or None if the breaker rejects the call."""
         assert self.breaker is not None
         assert self._prober is not None
         self._prober.wanted_at = now
         return self.breaker.begin(now)
 
     def failed(self, ticket: int, now: float) -> None:
-        """Count a call without an answer; one too many, and the endpoint is looked for in the background."""
+        """Record a call that got no response. If the circuit opens, start probing in the background."""
         assert self.breaker is not None
         assert self._prober is not None
         self.breaker.failed(ticket, now)
@@ -105,13 +107,13 @@ class Endpoint:
             self._prober.begin(self.context.tasks)
 
     def take(self) -> Member:
-        """Return the connection for one more call, after opening and closing what the plan says."""
+        """Return the connection for a new call, opening and closing connections as necessary."""
         decided = self._plan(call=True)
         assert decided is not None
         return decided
 
     def clean_up(self, max_idle: float) -> int:
-        """Close what is idle or old; return how many connections that were."""
+        """Close idle and expired connections, and return their number."""
         before = len(self.members)
         self._plan(max_idle=max_idle)
         return before - len(self.members)
@@ -120,27 +122,27 @@ class Endpoint:
         members = self.members
         before = len(members)
         decided = plan(
-            [member.standing() for member in members],
+            [member.load() for member in members],
             self.context.clock(),
             limit=self.context.config.max_connections_per_endpoint,
             max_age=MAX_AGE,
             max_idle=max_idle,
             call=call,
         )
-        # The plan speaks of positions: the new member comes last, and those that go are taken out from behind.
+        # The plan uses indexes, so append the new member first and remove from the end.
         chosen = None
         if decided.use is not None:
             chosen = members[decided.use] if decided.use < before else self._open()
         for number in reversed(decided.close):
             members.pop(number).close()
         if observed.connections is not None:
-            self._tell(reused=int(decided.use is not None and decided.use < before), closed=len(decided.close))
+            self._emit(reused=int(decided.use is not None and decided.use < before), closed=len(decided.close))
         return chosen
 
-    def _tell(self, **counts: int) -> None:
-        from orbit_net._rpc.client.state_stats import tell_pool  # noqa: PLC0415 - few observe
+    def _emit(self, **counts: int) -> None:
+        from orbit_net._rpc.client.state_stats import emit_pool  # noqa: PLC0415 - lazy import
 
-        tell_pool(without_credentials(self.name), **counts)
+        emit_pool(without_credentials(self.name), **counts)
 
     def _open(self) -> Member:
         context = self.context
@@ -150,25 +152,25 @@ class Endpoint:
         self.members.append(member)
         context.tasks.start_soon(member.run)
         if observed.connections is not None:
-            self._tell(opened=1)
+            self._emit(opened=1)
         return member
 
-    def forgettable(self, max_age: float) -> bool:
-        """Whether nothing here is of use any more."""
+    def evictable(self, max_age: float) -> bool:
+        """Return whether the endpoint has no connections and has been unused for ``max_age`` seconds."""
         return not self.members and self.context.clock() - self.tally.last_used >= max_age
 
     async def close(self) -> None:
-        """End all connections and wait for that."""
-        # All are told first, and end at the same time.
+        """Close all connections and wait for them to end."""
+        # Close them all first, so that they drain concurrently.
         for member in self.members:
             member.channel.close()
         if observed.connections is not None:
-            self._tell(closed=len(self.members))
+            self._emit(closed=len(self.members))
         for member in self.members:
             await member.channel.transport.wait_idle()
 
     def stats(self) -> EndpointStats:
-        """Return the counts of this moment."""
+        """Return a snapshot of the endpoint's statistics."""
         tally, breaker, traffic = self.tally, self.breaker, self.traffic
         return EndpointStats(
             total_requests=tally.started,
@@ -187,8 +189,8 @@ class Endpoint:
         return f"<Endpoint {without_credentials(self.name)} {connections}, {self.breaker!r}>"
 
 
-def _moved(name: str, before: BreakerState, after: BreakerState) -> None:
+def _on_breaker_change(name: str, before: BreakerState, after: BreakerState) -> None:
     if observed.connections is not None:
-        from orbit_net._rpc.client.state_stats import tell_breaker  # noqa: PLC0415 - few observe
+        from orbit_net._rpc.client.state_stats import emit_breaker  # noqa: PLC0415 - lazy import
 
-        tell_breaker(without_credentials(name), before, after)
+        emit_breaker(without_credentials(name), before, after)

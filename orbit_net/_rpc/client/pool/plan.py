@@ -1,6 +1,6 @@
-"""Which connection of an endpoint a call takes, and which are opened and closed: one decision, without waiting.
+"""The pool's decision of which connection a call uses, and which to open or close.
 
-Everything that the pool does to its connections is decided here from a picture of them, so there is nothing to lock.
+It is one synchronous function of a snapshot, so the pool needs no locks.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
-    """What counts of one connection: its calls, how many it can carry, and its times in seconds."""
+class ConnectionLoad:
+    """A snapshot of one connection: its open calls, its stream limit, and its times in seconds."""
 
     active: int
     capacity: int
@@ -24,7 +24,7 @@ class Standing:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What is to be done, by position: close these, and give the call that one; the position after the last is new."""
+    """The indexes of the connections to close and of the one to use. One past the last means a new connection."""
 
     close: tuple[int, ...]
     use: int | None = None
@@ -34,7 +34,7 @@ _TAKE_THE_FIRST: Final = Plan((), 0)
 
 
 def plan(
-    connections: Sequence[Standing],
+    connections: Sequence[ConnectionLoad],
     now: float,
     *,
     limit: int,
@@ -42,14 +42,13 @@ def plan(
     max_idle: float | None = None,
     call: bool = False,
 ) -> Plan:
-    """Decide on the connections of one endpoint.
+    """Decide which connections of an endpoint to close and, if ``call`` is set, which one the call uses.
 
-    Closed is what has no calls and is older than ``max_age``, or has been idle for ``max_idle``. A connection over its
-    age takes no more calls and goes on with those it has, beside at most ``limit`` others. A ``call`` goes to the first
-    connection with room, so that those behind it become idle; when all are full to a further one, while there are less
-    than ``limit``; and then to the one with the fewest calls, to wait there.
+    A connection without calls is closed if it is older than ``max_age`` or has been idle for ``max_idle``. One that is
+    too old takes no new calls. A call uses the first connection with a free stream, so that later ones go idle. If all
+    are full it gets a new one, up to ``limit``, and then queues on the least loaded.
     """
-    if call and max_idle is None and len(connections) == 1:  # as before nearly every call
+    if call and max_idle is None and len(connections) == 1:  # fast path
         [one] = connections
         if one.active < one.capacity and now - one.created < max_age:
             return _TAKE_THE_FIRST
@@ -61,8 +60,7 @@ def plan(
     )
     if not call:
         return Plan(close)
-    # Those over their age do not count for the limit either, or a pool of one connection could not replace it while a
-    # stream of hours is open on it.
+    # Expired connections do not count toward the limit, or a long-lived stream could block their replacement.
     usable = [number for number in range(len(connections)) if number not in old and number not in close]
     for number in usable:
         if connections[number].active < connections[number].capacity:

@@ -1,8 +1,8 @@
-"""What a pool gives to stubs: each call goes to the connection of the endpoint that has room for it."""
+"""The channel-like handle that a pool returns for an endpoint."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.betterproto_compat import CallMaker
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._rpc.client.call import ClientStream
+    from orbit_net._rpc.client.pool.connection_pool import ConnectionPool
     from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
     from orbit_net._rpc.http2.metadata import MetadataLike
 
@@ -25,13 +26,13 @@ Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
 _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
-"""What opens a circuit. Any other status is an answer, and the endpoint is well."""
+"""The statuses that count as circuit breaker failures. Any other shows that the endpoint is responding."""
 
 
 class _PooledCall:
-    """One call of a pool, watched from its beginning to its end.
+    """The watcher of one pooled call. It updates the counters and the circuit breaker.
 
-    ``tally`` is that of its channel, in which it counts itself; ``meter`` counts its bytes.
+    ``tally`` is that of its channel, and ``meter`` counts its bytes.
     """
 
     __slots__ = ("_began", "_endpoint", "_member", "_streaming", "_ticket", "meter", "tally")
@@ -46,7 +47,7 @@ class _PooledCall:
         self._ticket: int | None = None
 
     def begun(self) -> Failure | None:
-        """Count the call, or refuse it because the circuit is open."""
+        """Count the call, or reject it if the circuit is open."""
         endpoint = self._endpoint
         now = endpoint.context.clock()
         if endpoint.breaker is not None:
@@ -54,20 +55,20 @@ class _PooledCall:
             if self._ticket is None:
                 return Failure(Status.UNAVAILABLE, f"the circuit to {endpoint.name} is open after repeated failures")
         self._began = now
-        # From here on, and not from :meth:`request`: a call that is made and never entered takes up no room.
+        # Counted here, not in request(): a call that is never started occupies no stream.
         self._member.active += 1
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
             tally.begun(now)
         return None
 
     def ended(self, status: Status | None) -> None:
-        """Count how the call ended; None or CANCELLED when its caller left early, which is nobody's error."""
+        """Count the call's result. None and CANCELLED mean that the caller abandoned it."""
         if self._began is None:
             return
         endpoint, member = self._endpoint, self._member
         now = endpoint.context.clock()
         member.active -= 1
-        # A user who closes a page is no failure of the server's, and its seconds are no latency either.
+        # An abandoned call is neither a server error nor a latency sample.
         left = status is None or status is Status.CANCELLED
         seconds = None if left or self._streaming else now - self._began
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
@@ -82,18 +83,11 @@ class _PooledCall:
                 endpoint.breaker.succeeded(self._ticket)
 
 
-class EndpointSource(Protocol):
-    """Where a connection finds its endpoint, anew for each call: an idle one may have been forgotten since the last."""
-
-    def endpoint(self, name: str) -> Endpoint:
-        """Return the endpoint; raises :class:`NetworkError` when the pool is closed."""
-
-
 @set_module("orbit_net.client")
 class PooledConnection(CallMaker):
-    """What a pool gives for an endpoint: made for stubs, which use it as they use a channel."""
+    """A pool's handle for one endpoint. Pass it to a stub in place of a channel."""
 
-    def __init__(self, pool: EndpointSource, endpoint: str) -> None:
+    def __init__(self, pool: ConnectionPool, endpoint: str) -> None:
         self._pool = pool
         self.target = endpoint
 
@@ -109,11 +103,10 @@ class PooledConnection(CallMaker):
         metadata: MetadataLike | None = None,
         **options: Any,
     ) -> ClientStream[Request, Reply]:
-        """Return a call, as :meth:`Channel.request <orbit_net.client.Channel.request>` does, on a connection with room.
+        """Create a call on a pooled connection, like :meth:`Channel.request <orbit_net.client.Channel.request>`.
 
-        Each attempt of a call with one reply ends by the pool's ``request_timeout`` at the latest. While the circuit of
-        the endpoint is open a call fails with UNAVAILABLE as soon as it begins. Raises :class:`NetworkError` when the
-        pool is closed.
+        The pool's ``request_timeout`` limits each attempt of a call with a unary response. While the endpoint's circuit
+        is open, the call fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is closed.
         """
         endpoint = self._pool.endpoint(self.target)
         member = endpoint.take()

@@ -1,4 +1,4 @@
-"""Looks in the background whether an endpoint that is left alone is back, so that no caller has to be the first."""
+"""Background probing of an endpoint whose circuit is open, so that no call has to test it."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.client.pool.connection_pool")
 
-INTEREST: Final = 600.0
-"""Seconds after the last call from which on nobody asks about an endpoint any more: it may be gone for good."""
+MAX_UNUSED: Final = 600.0
+"""Seconds after the last call at which probing stops: the endpoint may be gone for good."""
 _SLACK: Final = 1.0
-"""Seconds beyond the time for a connection, within which an attempt has ended by itself."""
+"""Seconds that a probe waits in addition to the connect timeout."""
 
 
 class Prober:
-    """Connects to an endpoint whenever its isolation is over, until somebody answers or nobody wants to know.
+    """Connects to an endpoint each time its isolation ends, until that succeeds or the endpoint is unused.
 
-    A connection ends the isolation and no more: the next call is the first of those that come back by degrees.
+    Success only leaves the circuit half-open; calls must close it.
     """
 
     def __init__(
         self, breaker: CircuitBreaker, channel: Callable[[], Channel | None], clock: Callable[[], float], limit: float
     ) -> None:
         self.wanted_at = clock()
-        """When a call was last made, whether or not it was let through."""
+        """The time of the last call, whether or not the breaker allowed it."""
         self._breaker = breaker
         self._channel = channel
         self._clock = clock
@@ -44,28 +44,27 @@ class Prober:
         self._runs = False
 
     def begin(self, tasks: Tasks) -> None:
-        """Look, for as long as the circuit is open; no effect while that is done already. Does not block."""
+        """Start probing while the circuit is open, unless already doing so. Does not block."""
         if not self._runs:
             self._runs = True
             tasks.start_soon(self._run)
 
     async def _run(self) -> None:
-        # The task has the context of the call whose failure began it, and what it
-        # does is not bound by that one's deadline.
+        # This task inherited the context of the failed call, whose deadline must not apply.
         inherited_deadline.set(None)
         try:
             while (wait := self._breaker.isolated(self._clock())) is not None:
                 await anyio.sleep(wait)
                 began = self._clock()
-                if began - self.wanted_at > INTEREST:
+                if began - self.wanted_at > MAX_UNUSED:
                     return
                 ticket = self._breaker.begin(began)
                 channel = None if ticket is None else self._channel()
                 if ticket is None or channel is None:
                     continue
-                # Not ``succeeded``: to take a connection is no answer to a call.
+                # Not succeeded(): accepting a connection does not prove that calls work.
                 if await self._reaches(channel):
-                    _log.info("%s answers again", channel.target)
+                    _log.info("%s is reachable again", channel.target)
                     self._breaker.abandoned(ticket)
                 else:
                     self._breaker.failed(ticket, began)
@@ -81,4 +80,4 @@ class Prober:
         return state is Connectivity.READY
 
     def __repr__(self) -> str:
-        return f"<Prober {'at work' if self._runs else 'at rest'}>"
+        return f"<Prober {'running' if self._runs else 'idle'}>"

@@ -1,4 +1,4 @@
-"""What a pool tells of its calls: what :class:`~orbit_net.client.CallStats` has counted, at one moment."""
+"""Snapshots of a connection pool's statistics."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class ConnectionStats:
-    """One connection: its times in the event loop's seconds, its calls, and their average latency in milliseconds."""
+    """Statistics of one pooled connection. ``created`` and ``last_used`` are seconds on the pool's clock."""
 
     created: float
     last_used: float
@@ -30,11 +30,14 @@ class ConnectionStats:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class EndpointStats:
-    """One endpoint: the sums over the connections it ever had, those it has, and the state of its circuit breaker.
+    """Statistics of one endpoint of a pool. The totals include connections that have been closed.
 
-    ``breaker`` is None where it is switched off. ``error_rate`` is the share of the last minute's calls that failed
-    though their callers were still there. ``request_sizes`` and ``response_sizes`` say how many calls had messages of
-    up to so many bytes in all, as they were compressed: ``{0: 3, 1024: 90, …, inf: 0}``.
+    Attributes:
+        breaker: The circuit breaker's state; None if it is disabled.
+        error_rate: The fraction of the last minute's calls that failed, not counting cancellation as failure.
+        request_sizes: A histogram of bytes sent per call, after compression, keyed by each bucket's upper bound: ``{0:
+            3, 1024: 90, …, inf: 0}``.
+        response_sizes: The same histogram for bytes received.
     """
 
     total_requests: int
@@ -50,9 +53,9 @@ class EndpointStats:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class PoolStats:
-    """A pool at one moment: its open connections, and what it counted since it was made.
+    """A snapshot of a pool's open connections, and its totals since it was created.
 
-    ``average_latency_ms`` is a moving average (alpha 0.1) over the calls with one reply, retries included.
+    ``average_latency_ms`` is a moving average (alpha 0.1) over calls with a unary response, including their retries.
     """
 
     total_connections: int

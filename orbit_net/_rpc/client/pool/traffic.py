@@ -1,13 +1,13 @@
-"""What goes to an endpoint and comes back: the sizes of calls, and how many of them fail at the moment."""
+"""Per-endpoint traffic statistics: call sizes and the recent error rate."""
 
 from __future__ import annotations
 
-from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from orbit_net._base.observe.histogram import SIZES, Histogram
 from orbit_net._base.read_only import ReadOnlyDict
+from orbit_net._base.sliding_window import SlidingWindow
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -15,14 +15,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.stream import Stream
 
 
-_STEP: Final = 10.0
-"""Seconds that are counted together."""
-_STEPS: Final = 6
-"""How many of them the rate is of: a minute."""
-
-
 class ByteCount:
-    """Counts the bytes of one call, where no observer does: a :class:`~orbit_net._rpc.transport.stream.StreamMeter`."""
+    """A :class:`~orbit_net._rpc.transport.stream.StreamMeter` that only counts bytes, for unobserved calls."""
 
     __slots__ = ("received_bytes", "sent_bytes")
 
@@ -32,53 +26,50 @@ class ByteCount:
         self.sent_bytes = self.received_bytes = 0
 
     def on_sent(self, message: bytes) -> None:
-        """Never called: it does not tell."""
+        """Do nothing: the stream updates ``sent_bytes`` itself."""
 
     def on_received(self, message: bytes) -> None:
-        """Never called: it does not tell."""
+        """Do nothing: the stream updates ``received_bytes`` itself."""
 
     def on_inflated(self, size: int) -> None:
-        """Ignore what a message was before: its bytes on the wire are counted."""
+        """Do nothing: only compressed sizes are counted."""
 
     def on_released(self, stream: Stream) -> None:
-        """Never called: the call tells when it is over."""
+        """Do nothing: the call reports its own end."""
 
 
 class EndpointTraffic:
-    """What the calls to one endpoint were like."""
+    """Size histograms and the recent error rate of the calls to one endpoint."""
 
-    __slots__ = ("_last", "_received", "_sent")
+    __slots__ = ("_calls", "_failures", "_received", "_sent")
 
     def __init__(self) -> None:
         self._sent = Histogram(SIZES)
         self._received = Histogram(SIZES)
-        self._last: deque[list[int]] = deque(maxlen=_STEPS)
-        """The number of a step, and its calls and failures; steps without calls are left out."""
+        # Five whole buckets and the current one: the last minute.
+        self._calls = SlidingWindow(50, step=10)
+        self._failures = SlidingWindow(50, step=10)
 
     def count(self, size: ByteCount, now: float, *, failed: bool) -> None:
-        """Count a call that is over."""
+        """Count a finished call."""
         self._sent.record(size.sent_bytes)
         self._received.record(size.received_bytes)
-        step = int(now // _STEP)
-        if not self._last or self._last[-1][0] != step:
-            self._last.append([step, 0, 0])
-        self._last[-1][1] += 1
-        self._last[-1][2] += failed
+        self._calls.add(now)
+        if failed:
+            self._failures.add(now)
 
     def error_rate(self, now: float) -> float:
-        """Return the share of the last minute's calls that failed; 0 without any."""
-        first = now // _STEP - _STEPS
-        steps = [(calls, failures) for step, calls, failures in self._last if step > first]
-        return sum(failures for _, failures in steps) / (sum(calls for calls, _ in steps) or 1)
+        """Return the fraction of the last minute's calls that failed; 0 if there were none."""
+        return self._failures.total(now) / (self._calls.total(now) or 1)
 
     @property
     def request_sizes(self) -> Mapping[float, int]:
-        """How many calls have sent up to so many bytes."""
+        """The histogram of bytes sent per call, keyed by upper bound."""
         return _by_bound(self._sent)
 
     @property
     def response_sizes(self) -> Mapping[float, int]:
-        """How many calls have received up to so many bytes."""
+        """The histogram of bytes received per call, keyed by upper bound."""
         return _by_bound(self._received)
 
 

@@ -1,4 +1,4 @@
-"""Finding the addresses of a target."""
+"""Name resolution: from a target to its endpoints."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""From the text of a target to its resolver, and the register of users' own schemes."""
+"""The built-in resolvers, and the registry that selects a resolver by a target's scheme."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 class FixedResolver:
-    """Always gives the same endpoints: those of ``ipv4:``, ``ipv6:``, ``unix:``, ``unix-abstract:`` and ``static:``.
+    """A resolver with constant endpoints, for ``ipv4:``, ``ipv6:``, ``unix:``, ``unix-abstract:`` and ``static:``.
 
-    A host that is a name is looked up at each connection attempt.
+    Host names in them are looked up on each connection attempt.
     """
 
     def __init__(self, endpoints: Sequence[ResolvedEndpoint], *, authority: str | None = None) -> None:
@@ -29,7 +29,7 @@ class FixedResolver:
 
     @property
     def endpoints(self) -> tuple[ResolvedEndpoint, ...]:
-        """What it gives."""
+        """The constant endpoints."""
         return self._resolution.endpoints
 
     async def resolve(self) -> Resolution:
@@ -41,7 +41,7 @@ class FixedResolver:
 
 
 class DnsResolver:
-    """Asks the system for all addresses (A and AAAA) of a host; each of them is an endpoint."""
+    """Resolves a host with the system's resolver. Each A or AAAA record is one endpoint."""
 
     def __init__(self, address: TcpAddress) -> None:
         self._address = address
@@ -49,14 +49,13 @@ class DnsResolver:
 
     @property
     def address(self) -> TcpAddress:
-        """The name and the port."""
+        """The host and port to resolve."""
         return self._address
 
     async def resolve(self) -> Resolution:
         """Return an endpoint for each address, families alternating; raises :class:`ConnectError` without any."""
         address = self._address
-        # Where IPv6 is announced and does not work, the second attempt is IPv4,
-        # and not one more of the same (RFC 8305 §4).
+        # Alternate families, so that with broken IPv6 the second attempt uses IPv4 (RFC 8305 §4).
         found = interleave(await self._lookup())
         return Resolution(
             endpoints=tuple(ResolvedEndpoint(addresses=(one,), server_name=address.server_name) for one in found)
@@ -86,7 +85,7 @@ class DnsServerResolver(DnsResolver):
 
 
 ResolverFactory: TypeAlias = "Callable[[str], Resolver]"
-"""Makes the resolver of a target, of which it is given all; raises :class:`ConfigurationError` for a bad one."""
+"""Creates a resolver from a whole target string. Raises :class:`ConfigurationError` for an invalid one."""
 
 _BUILT_IN: Final = frozenset(
     {"dns", "http", "https", "ipv4", "ipv6", "passthrough", "static", "unix", "unix-abstract"},
@@ -96,9 +95,9 @@ _registered: dict[str, ResolverFactory] = {}
 
 
 def register_resolver(scheme: str, factory: ResolverFactory) -> None:
-    """Have targets ``scheme:…`` resolved by what ``factory`` makes of the whole target, in channels made from now on.
+    """Register a resolver factory for ``scheme:`` targets. It receives the whole target of each new channel.
 
-    Raises :class:`ConfigurationError` for a scheme that is built in, is registered already, or is no scheme.
+    Raises :class:`ConfigurationError` if the scheme is invalid, built in or already registered.
     """
     if not _SCHEME(scheme):
         raise ConfigurationError(f"the scheme {scheme!r} must be lower-case letters, digits, '+', '-' and '.'")
@@ -108,12 +107,12 @@ def register_resolver(scheme: str, factory: ResolverFactory) -> None:
 
 
 def unregister_resolver(scheme: str) -> None:
-    """Forget a registered scheme; channels that use it go on. No effect on one that is not registered."""
+    """Remove the resolver factory for ``scheme``, if there is one. Existing channels are not affected."""
     _registered.pop(scheme, None)
 
 
 def resolver_for(target: str) -> Resolver:
-    """Return the resolver of a target; raises :class:`ConfigurationError` for one that cannot be meant."""
+    """Return the resolver for ``target``. Raises :class:`ConfigurationError` if the target is invalid."""
     scheme, rest = split_scheme(target)
     factory = _registered.get(scheme)
     if factory is not None:
@@ -137,7 +136,7 @@ def _parts(target: str, text: str) -> list[str]:
     parts = [part.strip() for part in text.split(",")]
     if not all(parts):
         raise ConfigurationError(f"the target {target!r} lists an address that is empty")
-    # Backends are told apart by their addresses: the second would take the place of the first, and with it its weight.
+    # Backends are keyed by address, so a duplicate would silently replace the first entry.
     if len(set(parts)) < len(parts):
         raise ConfigurationError(f"the target {target!r} lists an address twice")
     return parts
@@ -150,7 +149,7 @@ def _static(target: str, part: str) -> ResolvedEndpoint:
     if semicolon:
         key, _, value = option.partition("=")
         try:
-            # 0 is no weight, so it stands for all that is wrong with the option: one check, one text.
+            # Map every malformed option to 0, which the check below rejects.
             weight = float(value) if key == "weight" else 0.0
         except ValueError:
             weight = 0.0

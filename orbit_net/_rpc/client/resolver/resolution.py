@@ -1,4 +1,4 @@
-"""What a resolver says: where a target is to be found, and how to call it."""
+"""The resolver interface and its results."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResolvedEndpoint:
-    """One server, and the addresses that all lead to it.
+    """One server, reachable at one or more addresses.
 
-    ``weight`` above 0 is for policies that have weights. ``server_name`` is what its certificate must be for; without
-    one that is the host of the address. ``hash_key`` is its place on rings, instead of its first address, so that a
-    server that comes back elsewhere keeps its keys (gRFC A76).
+    Args:
+        addresses: The server's addresses; at least one.
+        weight: A positive weight, for weighted round robin and ring hash.
+        server_name: The name that its certificate must match. Defaults to the address's host.
+        hash_key: Its identity on a hash ring, so that it keeps its keys if its address changes (gRFC A76). Defaults to
+            the first address.
     """
 
     addresses: tuple[Address, ...]
@@ -41,14 +44,14 @@ class ResolvedEndpoint:
 
     @property
     def name(self) -> str:
-        """What it is called in texts: its first address."""
+        """The endpoint's name in logs and errors: its first address."""
         return str(self.addresses[0])
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resolution:
-    """All endpoints of a target at this moment; ``service_config`` replaces that of the channel, None keeps it."""
+    """A resolver's result: all current endpoints, and optionally a service config that replaces the channel's."""
 
     endpoints: tuple[ResolvedEndpoint, ...]
     service_config: ServiceConfig | None = None
@@ -59,23 +62,23 @@ class Resolution:
 
 @set_module("orbit_net.client")
 class Resolver(Protocol):
-    """Finds the endpoints of one target.
+    """The interface of name resolvers, which find the endpoints of one target.
 
-    ``authority`` is what calls say in ``:authority``. A resolver raises whatever it likes: calls fail with
-    UNAVAILABLE then, or wait if they may, and it is asked again. The status of an :class:`RpcError` is kept unless only
-    applications may use it: then it becomes INTERNAL (gRFC A54).
+    If a resolver raises, it is retried with backoff. Calls that have no backend meanwhile fail with UNAVAILABLE, unless
+    they are wait-for-ready. An :class:`RpcError` keeps its status, except that codes reserved for applications become
+    INTERNAL (gRFC A54).
     """
 
     @property
     def authority(self) -> str:
-        """Host and port as they stand in ``:authority``."""
+        """The value of the ``:authority`` header."""
 
     async def resolve(self) -> Resolution:
-        """Return the endpoints now. It may be cancelled, and is never called twice at a time."""
+        """Return the current endpoints. May be cancelled, and is never called concurrently."""
 
 
 class PushingResolver(Resolver, Protocol):
-    """A resolver that is told of changes, and passes them on without being asked."""
+    """A resolver that notifies the channel of changes."""
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Have ``changed()`` called when :meth:`resolve` would give something else; return what ends that."""
+        """Call ``changed()`` whenever the result of :meth:`resolve` changes. Return a function that stops this."""

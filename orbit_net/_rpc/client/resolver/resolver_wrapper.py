@@ -1,4 +1,4 @@
-"""Asks a resolver when it is time, and tells what came of it."""
+"""The task that runs a channel's resolver on schedule and reports its results."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ _FOR_APPLICATIONS: Final = frozenset(
         Status.DATA_LOSS,
     }
 )
-"""What a server's application may say, and the way to it may not (gRFC A54)."""
+"""Status codes reserved for applications, which a resolver must not produce (gRFC A54)."""
 
 
 class ResolverWrapper:
-    """Runs one resolver. It is asked at the first :meth:`want`, so a channel that makes no call asks nobody.
+    """Runs one resolver, starting with the first :meth:`resolve_soon`, so that an unused channel resolves nothing.
 
-    ``on_resolution`` takes each answer, and raises :class:`OrbitError` when there is nothing to be done with it;
-    ``on_error`` is told why there is no answer. Neither may block.
+    ``on_resolution`` receives each result, and raises :class:`OrbitError` if it is unusable. ``on_error`` receives each
+    failure. Neither may block.
     """
 
     def __init__(
@@ -63,12 +63,12 @@ class ResolverWrapper:
         self._random = random
         self._on_resolution = on_resolution
         self._on_error = on_error
-        self._begun = False
+        self._started = False
         self._changed = Signal()
 
-    def want(self) -> None:
-        """Have the resolver asked as soon as that is allowed."""
-        self._begun = True
+    def resolve_soon(self) -> None:
+        """Request a resolution as soon as the rate limit allows."""
+        self._started = True
         self.schedule.wanted()
         self._changed.set()
 
@@ -77,14 +77,14 @@ class ResolverWrapper:
         self._changed.set()
 
     async def run(self) -> None:
-        """Ask again and again, until cancelled. Never raises for what the resolver does."""
+        """Resolve whenever it is due, until cancelled. The resolver's exceptions do not propagate."""
         stop = self._watch()
         try:
             while True:
-                # A push alone begins nothing: a channel without calls has no use for addresses.
-                due = self.schedule.due if self._begun else float("inf")
+                # Ignore pushes until the channel is first used.
+                due = self.schedule.due if self._started else float("inf")
                 if due <= anyio.current_time():
-                    await self._ask()
+                    await self._resolve()
                     continue
                 with anyio.CancelScope(deadline=due):
                     await self._changed.wait()
@@ -97,30 +97,30 @@ class ResolverWrapper:
             return None if watch is None else watch(self._pushed)
         except BaseException as error:  # noqa: BLE001 - a user's resolver may raise anything
             reraise_fatal(error)
-            _log.exception("%r cannot be watched: its changes are seen when it is asked", self._resolver)
+            _log.exception("watch() of resolver %r failed; its changes are seen only on re-resolution", self._resolver)
             return None
 
     def _stop(self, stop: Callable[[], None] | None) -> None:
         try:
             if stop is not None:
                 stop()
-        except BaseException as error:  # noqa: BLE001 - likewise
+        except BaseException as error:  # noqa: BLE001 - see above
             reraise_fatal(error)
-            _log.exception("%r does not end its watch", self._resolver)
+            _log.exception("failed to stop watching resolver %r", self._resolver)
 
-    async def _ask(self) -> None:
-        # What is pushed or wanted from here on may be news that this answer does not have.
+    async def _resolve(self) -> None:
+        # A push or request from here on may concern a change that this result misses.
         self.schedule.due = float("inf")
         try:
             resolution = await self._resolver.resolve()
             self._on_resolution(resolution)
-        except BaseException as error:  # noqa: BLE001 - likewise
+        except BaseException as error:  # noqa: BLE001 - see above
             reraise_fatal(error)
             self._failed(error)
         else:
             due = self.schedule.due
             self.schedule.succeeded(anyio.current_time())
-            # The resolver has pushed while it was asked: that is at once, whatever the interval is.
+            # A push during the resolution triggers another one immediately.
             if due == -float("inf"):
                 self.schedule.pushed()
 
@@ -130,15 +130,15 @@ class ResolverWrapper:
 
 
 def resolver_error(target: str, error: BaseException) -> OrbitError:
-    """Return the error of calls that have nowhere to go: UNAVAILABLE, or the status that the resolver raised.
+    """Convert a resolver's exception into the error for calls: UNAVAILABLE, or the status that it raised.
 
-    A status that only applications may use becomes INTERNAL (gRFC A54).
+    A status reserved for applications becomes INTERNAL (gRFC A54).
     """
     if isinstance(error, GRPCError):
-        said, text, _ = status_in(error) or (Status.UNKNOWN, shown(error), None)
-        # A caller that treats NOT_FOUND as "there is no such account" must not get it from a name server.
-        status = Status.INTERNAL if said in _FOR_APPLICATIONS else said
-        text = f"{said.name}: {text or ''}" if status is not said else text or ""
+        raised, text, _ = status_in(error) or (Status.UNKNOWN, shown(error), None)
+        # For example, a caller must not mistake a name server's NOT_FOUND for the application's.
+        status = Status.INTERNAL if raised in _FOR_APPLICATIONS else raised
+        text = f"{raised.name}: {text or ''}" if status is not raised else text or ""
         failure: OrbitError = RpcError(status, f"cannot resolve {target}: {text}")
     else:
         failure = ConnectError(f"cannot resolve {target}: {error if isinstance(error, OrbitError) else shown(error)}")

@@ -1,4 +1,4 @@
-"""When a resolver is asked. Pure; the time is an argument."""
+"""Scheduling of re-resolution. Does no I/O; the time is an argument."""
 
 from __future__ import annotations
 
@@ -25,11 +25,15 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResolveSettings:
-    """How often names are resolved; seconds, or :class:`~datetime.timedelta`.
+    """How often a target is re-resolved. Durations are seconds or :class:`~datetime.timedelta`.
 
-    A connection that is lost or cannot be made asks for it, but not within ``minimum_interval`` of the last success:
-    30 s are what other gRPC clients leave a name server alone. ``interval`` asks also without a reason (None: never);
-    after a failure ``backoff`` says when to try again. Changes that a resolver pushes count at once.
+    Changes that a resolver pushes apply immediately.
+
+    Args:
+        minimum_interval: A lost or failed connection triggers re-resolution, but no sooner than this after the last
+            success.
+        interval: The period of unconditional re-resolution; None disables it.
+        backoff: The delays after failed resolutions.
     """
 
     minimum_interval: Seconds = seconds(30.0)
@@ -45,7 +49,7 @@ class ResolveSettings:
 
 
 class ResolveSchedule:
-    """Knows when the resolver is due; :attr:`due` is at once to begin with."""
+    """Tracks :attr:`due`, the time of the next resolution. The first is due immediately."""
 
     __slots__ = ("_earliest", "_failures", "_settings", "due")
 
@@ -56,23 +60,22 @@ class ResolveSchedule:
         self._failures = 0
 
     def wanted(self) -> None:
-        """Take notice that somebody has a reason to ask again."""
+        """Request a resolution as soon as the rate limit allows."""
         self.due = min(self.due, self._earliest)
 
     def pushed(self) -> None:
-        """Take notice that there is something new for certain."""
+        """Request an immediate resolution, because the resolver reported a change."""
         self.due = -math.inf
 
     def succeeded(self, now: float) -> None:
-        """Take notice of an answer."""
+        """Record a successful resolution."""
         settings = self._settings
         self._failures = 0
         self._earliest = now + settings.minimum_interval
         self.due = math.inf if settings.interval is None else now + settings.interval
 
     def failed(self, now: float, random: Random) -> None:
-        """Take notice that there was no answer; nobody can hurry the next attempt."""
+        """Record a failed resolution, and back off."""
         self._failures += 1
-        # The earliest moment too: lost connections ask for the resolver, and when the network is down each of them
-        # would hurry a name server that has just failed.
+        # Also move the rate limit: in an outage, every lost connection would otherwise cut the backoff short.
         self.due = self._earliest = now + self._settings.backoff.delay(self._failures, random)

@@ -1,4 +1,4 @@
-"""The one retry layer: calls that are sent again after a failure, and calls that are sent again before one."""
+"""Retries and hedging (gRFC A6)."""
 
 from orbit_net._rpc.client.retry.budget import HedgingStats, Throttle
 

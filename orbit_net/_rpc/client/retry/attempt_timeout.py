@@ -1,6 +1,7 @@
-"""The time that one attempt of a call may take, where the call itself may take longer.
+"""Per-attempt timeouts, and the status of an attempt that ends at its deadline.
 
-gRFC A6 has none; Envoy calls it *per try timeout*, and gRPC's C core knows an experimental *perAttemptRecvTimeout*.
+gRFC A6 has no such timeout. Envoy calls it *per try timeout*, and gRPC core has an experimental
+*perAttemptRecvTimeout*.
 """
 
 from __future__ import annotations
@@ -21,39 +22,30 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.timers import Timer, Timers
 
 
-TOO_LATE: Final = "Deadline exceeded"
+DEADLINE_MESSAGE: Final = "Deadline exceeded"
 
 _CLOCK_SLACK: Final = 0.1
 """Seconds by which a server that enforces a deadline may be ahead of our own timer."""
 
 
 def status_by(failure: Failure, deadline: float | None) -> Status:
-    """Return what a failure means of an attempt that was to end at ``deadline``: who cancels it then enforces that."""
-    # The server has the same deadline from ``grpc-timeout``, and its clock may be a little ahead:
-    #
-    #     0.00 s  grpc-timeout: 1S  ──────►
-    #     0.99 s                    ◄──────  RST_STREAM, CANCEL: the handler's time is up
-    #     1.00 s  our own timer
-    #
-    # The caller's time is up, and that is what it is told; CANCELLED would say that somebody has given up.
+    """Return the status for ``failure``. RST_STREAM(CANCEL) at the ``deadline`` counts as DEADLINE_EXCEEDED."""
+    # The server enforces the same deadline through grpc-timeout, and its timer may fire slightly before ours.
     if failure.error_code != ErrorCodes.CANCEL or deadline is None or deadline > anyio.current_time() + _CLOCK_SLACK:
         return failure.status
     return Status.DEADLINE_EXCEEDED
 
 
 def error_by(failure: Failure, cause: BaseException | None, deadline: float | None) -> RpcError:
-    """Return the error to raise for the same."""
+    """Return the exception for ``failure``, with the status that :func:`status_by` gives."""
     status = status_by(failure, deadline)
-    error = error_of(failure, cause) if status is failure.status else RpcError(status, TOO_LATE)
+    error = error_of(failure, cause) if status is failure.status else RpcError(status, DEADLINE_MESSAGE)
     error.__cause__ = cause
     return error
 
 
 def final_status(stream: CallStream | None, failure: Failure | None, deadline: float | None) -> Status | None:
-    """Return how a call has ended whose last attempt is ``stream``, or that our side has ended by ``failure``.
-
-    None where there is no end yet.
-    """
+    """Return the status of a call from its ``failure`` or its last ``stream``; None if it has not ended."""
     failure = failure or (None if stream is None else stream.failure)
     if failure is not None:
         return status_by(failure, deadline)
@@ -61,9 +53,9 @@ def final_status(stream: CallStream | None, failure: Failure | None, deadline: f
 
 
 class AttemptTimeout:
-    """Limits each attempt to ``seconds``, from when it asks for a stream, so that waiting for a connection counts.
+    """Limits each attempt of a call to ``seconds``, including its wait for a connection.
 
-    ``deadline`` is the end of the last attempt that began; None while the deadline of the call comes before it.
+    ``deadline`` is that of the latest attempt; None if the call's own deadline is earlier.
     """
 
     __slots__ = ("_call", "_seconds", "_timer", "_timers", "deadline")
@@ -76,21 +68,21 @@ class AttemptTimeout:
         self._timer: Timer | None = None
 
     def start(self) -> None:
-        """Count from now; no effect while an attempt is under way."""
+        """Start the timer, unless it is already running."""
         if self._timer is None:
-            # Where the call ends first, its own timer ends it, and there is no other attempt to be made.
+            # If the call's deadline comes first, its own timer ends the attempt.
             deadline, overall = anyio.current_time() + self._seconds, self._call.deadline
             self.deadline = deadline if overall is None or deadline < overall else None
             if self.deadline is not None:
                 self._timer = self._timers.add(deadline, self)
 
     def stop(self) -> None:
-        """The attempt is over."""
+        """Stop the timer."""
         if self._timer is not None:
             self._timers.cancel(self._timer)
             self._timer = None
 
     def expire(self) -> None:
-        """The attempt has taken too long."""
+        """Abort the attempt. Called by the timer."""
         self._timer = None
         self._call.attempt_expired(self._seconds)

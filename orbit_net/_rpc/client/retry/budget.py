@@ -1,4 +1,4 @@
-"""What the calls of a channel share for their retries: the tokens, the bytes kept, and the delays."""
+"""Retry state shared by the calls of a channel: throttling, replay buffers, backoff timers and hedging counters."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PRECISION: Final = 1_000
 
 
 class Throttle:
-    """The retry tokens of one channel, counted in thousandths.
+    """Token bucket that stops retries and hedges when too many calls fail (gRFC A6). Counts in thousandths.
 
     Invariant: 0 <= tokens <= the maximum.
     """
@@ -37,23 +37,23 @@ class Throttle:
 
     def __init__(self, throttling: RetryThrottling) -> None:
         self._max = throttling.max_tokens * _PRECISION
-        # Rounded first: 0.001 × 1000 may be a hair below 1 in binary.
+        # Round first: 0.001 × 1000 may be slightly below 1 in floating point.
         self._ratio = int(round(throttling.token_ratio * _PRECISION, 6))
         self._tokens = self._max
 
     @property
     def tokens(self) -> float:
-        """How many tokens are left."""
+        """The number of tokens left."""
         return self._tokens / _PRECISION
 
     @property
     def open(self) -> bool:
-        """Whether calls may be tried again."""
-        # More than half: at exactly half of the tokens it is closed already (gRFC A6, "Throttling").
+        """Whether retries and hedges are allowed."""
+        # At exactly half of the tokens, retries are already throttled (gRFC A6, "Throttling").
         return 2 * self._tokens > self._max
 
     def failed(self) -> None:
-        """Count a retryable failure, or a server that asked not to be tried again."""
+        """Count a retryable failure, or a server pushback that forbids retrying."""
         self._tokens = max(0, self._tokens - _PRECISION)
 
     def succeeded(self) -> None:
@@ -67,12 +67,13 @@ class Throttle:
 
 @set_module("orbit_net.client")
 class HedgingStats:
-    """What has become of the attempts beside the ones that won, of one call or of a channel.
+    """Counters of hedged attempts, for one call or a whole channel.
 
-    ``hedges`` were sent after first attempts. ``cancelled`` attempts lost while they were under way: their servers were
-    told to stop. ``duplicates`` are the losers, among them or not, that are known to have succeeded all the same: their
-    calls ran to completion more than once. One that was cancelled in time never shows up there; one whose answer was
-    under way does as soon as that arrives, even if its call is over.
+    Attributes:
+        hedges: Attempts sent in addition to the first.
+        cancelled: Attempts that were cancelled in flight because another one won.
+        duplicates: Losing attempts that are known to have succeeded too, so that the RPC ran more than once. A response
+            that crossed the cancellation is counted when it arrives, even after the call has ended.
     """
 
     __slots__ = ("_parent", "cancelled", "duplicates", "hedges")
@@ -84,7 +85,7 @@ class HedgingStats:
         self._parent = whole
 
     def add(self, *, hedges: int = 0, cancelled: int = 0, duplicates: int = 0) -> None:
-        """Count for the call, and for its channel."""
+        """Add to these counters, and to the channel's if these belong to a call."""
         self.hedges += hedges
         self.cancelled += cancelled
         self.duplicates += duplicates
@@ -96,11 +97,11 @@ class HedgingStats:
 
 
 _OVERHEAD: Final = 64
-"""Bytes that a message takes beside its own: without them, empty messages would be kept without a limit."""
+"""Bytes charged per buffered message in addition to its size, so that empty messages count too."""
 
 
 class ReplayBudget:
-    """The bytes that all calls of a channel keep together: ``used`` of ``channel_limit``, ``call_limit`` for each."""
+    """A channel's memory budget for replay buffers: ``channel_limit`` bytes in total, ``call_limit`` per call."""
 
     __slots__ = ("call_limit", "channel_limit", "used")
 
@@ -114,10 +115,10 @@ class ReplayBudget:
 
 
 class ReplayBuffer:
-    """The messages of one call so far, or nothing once it is committed: a response began, or they grew too many.
+    """The request messages of one call, buffered for retries and hedges until the call is committed.
 
-    ``ended`` tells that the request is complete. Invariant: what the messages take is in ``budget.used`` exactly while
-    the call is not committed.
+    A call is committed when response headers arrive or the buffer exceeds its budget. ``ended`` means that the request
+    is complete. Invariant: the messages are charged to ``budget.used`` exactly while the call is uncommitted.
     """
 
     __slots__ = ("_budget", "_messages", "_size", "committed", "ended")
@@ -137,8 +138,7 @@ class ReplayBuffer:
         budget = self._budget
         size = len(message) + _OVERHEAD
         if self._size + size > budget.call_limit or budget.used + size > budget.channel_limit:
-            # gRFC A6: a call that is too large goes on, only without retries. The messages so far are dropped too: what
-            # can only be sent again in part is of no use.
+            # gRFC A6: the call continues without retries. A partial buffer is useless, so drop it.
             self.commit()
         else:
             self._size += size
@@ -150,7 +150,7 @@ class ReplayBuffer:
         self.ended = True
 
     def commit(self) -> None:
-        """Give up the possibility: from now on the call fails as it fails."""
+        """Commit the call: drop the buffer, which rules out further attempts."""
         self.committed = True
         if self._messages:
             self._budget.used -= self._size
@@ -158,9 +158,9 @@ class ReplayBuffer:
             self._messages = []
 
     def send_again(self, stream: Stream) -> None:
-        """Queue everything on a new stream."""
+        """Replay the request on a new stream."""
         messages = self._messages
-        # Without waiting for room: what is here was bounded by the budget, so it cannot be more than that in the queue.
+        # No backpressure is needed: the budget bounds what is queued here.
         for message in messages[:-1]:
             stream.send(message)
         if messages:
@@ -170,17 +170,16 @@ class ReplayBuffer:
 
 
 class Delayed(Protocol):
-    """A call that waits for its next attempt."""
+    """A call that is waiting for its next retry or hedge."""
 
     def resume(self) -> None:
-        """Begin the attempt; called once, unless the call was removed before. Must not block."""
+        """Start the attempt. Called once, unless the call is removed first. Must not block."""
 
 
 class ChannelRetries:
-    """The retry state of one channel, which is one server name (gRFC A6 throttles by that).
+    """The retry state of one channel (gRFC A6 throttles per server name).
 
-    ``hedging`` counts what hedged calls did. ``throttle`` is None without ``retryThrottling``; ``closed`` says that
-    nothing is tried again any more.
+    ``throttle`` is None without ``retryThrottling``. Once ``closed`` is set, no new retry or hedge is scheduled.
     """
 
     def __init__(self, settings: RetrySettings, config: ServiceConfig, timers: Timers, random: Random) -> None:
@@ -197,52 +196,52 @@ class ChannelRetries:
         self._delays: dict[Delayed, Timer] = {}
 
     def configure(self, config: ServiceConfig) -> None:
-        """Take another service config; the tokens stay as they are unless it counts them otherwise."""
-        # A resolver that says the same again every half hour must not fill up the tokens of a server that is failing.
+        """Apply a new service config."""
+        # Keep the tokens if the settings are unchanged: re-resolution must not refill a failing server's bucket.
         if config.throttling != self._throttling:
             self._throttling = config.throttling
             self.throttle = None if config.throttling is None else Throttle(config.throttling)
 
     def policy_of(self, method: RetryPolicy | None, wanted: bool | RetryPolicy) -> RetryPolicy | None:
-        """Return the policy of a call: its ``method``'s, none, or one of its own, as is ``wanted``.
+        """Return a call's retry policy: the ``method``'s if ``wanted`` is True, none if False, else ``wanted``.
 
-        Raises :class:`ConfigurationError` for anything else. It would be looked at when an attempt has failed, by the
-        task of the connection, on which all calls of the channel depend.
+        Raises :class:`ConfigurationError` for any other value. Left unchecked, it would fail later in the connection's
+        task, which all calls depend on.
         """
         if isinstance(wanted, bool):
             return method if wanted else None
-        from orbit_net._rpc.client.config.retry_policy import RetryPolicy  # noqa: PLC0415 - few calls have one of their own
+        from orbit_net._rpc.client.config.retry_policy import RetryPolicy  # noqa: PLC0415 - rarely needed
 
         if not isinstance(wanted, RetryPolicy):
             raise invalid_argument("retry", wanted, "True, False, or a RetryPolicy")
         return wanted if self._enabled else None
 
     def retry(self, call: Delayed, seconds: float, method: str, status: Status) -> None:
-        """Have a call of ``method`` go on in ``seconds`` whose attempt has ended with ``status``, and tell the log."""
+        """Log that an attempt of ``method`` failed with ``status``, and resume ``call`` in ``seconds``."""
         level = self._failing.level(anyio.current_time())
         if _log.isEnabledFor(level):
             extra = {"method": method, "status": status.name, "delay": seconds}
-            _log.log(level, "%s failed with %s; it is tried again in %.2f s", method, status.name, seconds, extra=extra)
+            _log.log(level, "%s failed with %s; retrying in %.2f s", method, status.name, seconds, extra=extra)
         self.add(call, seconds)
 
     def add(self, call: Delayed, seconds: float) -> None:
-        """Have ``call`` go on in ``seconds``."""
+        """Resume ``call`` in ``seconds``."""
         self._delays[call] = self._timers.add(anyio.current_time() + seconds, _Due(self, call))
 
     def remove(self, call: Delayed) -> None:
-        """Forget a call that waits."""
+        """Cancel the timer of a waiting call."""
         self._timers.cancel(self._delays.pop(call))
 
     def close(self) -> None:
-        """Let all that wait go on at once, into the failure that awaits them on a closed channel."""
-        # First, or what goes on would plan its next attempt.
+        """Resume all waiting calls immediately, so that they fail on the closed channel."""
+        # Set this first, or the resumed calls would schedule further attempts.
         self.closed = True
         for call in list(self._delays):
             self.remove(call)
             call.resume()
 
     def due(self, call: Delayed) -> None:
-        """The delay of ``call`` is over."""
+        """Resume ``call``, whose delay has elapsed."""
         del self._delays[call]
         call.resume()
 
@@ -251,7 +250,7 @@ class ChannelRetries:
 
 
 class _Due:
-    """Ends one delay; the call itself is the target of its deadline."""
+    """Timer target for a delay. The call cannot be that, because its ``expire`` handles its deadline."""
 
     __slots__ = ("_call", "_retries")
 

@@ -1,4 +1,4 @@
-"""What a call sends on and receives from."""
+"""The stream interface that a call sends on and receives from."""
 
 from __future__ import annotations
 
@@ -12,11 +12,9 @@ if TYPE_CHECKING:
 
 
 class CallStream(Protocol):
-    """The stream of a call: that of its one attempt, or what stands for those of several.
+    """The stream of a call: an :class:`orbit_net.net.Stream`, or a :class:`FanoutStream` over hedged attempts.
 
-    :class:`orbit_net.net.Stream` is one, with the meaning that is documented there;
-    :class:`FanoutStream` is the other. The call looks for its stream anew after
-    each operation that has returned without a message: it may be another one by then.
+    After any operation that returns no message, the call rereads its stream, which may have been replaced.
     """
 
     @property
@@ -33,21 +31,21 @@ class CallStream(Protocol):
 
     @property
     def failure(self) -> Failure | None:
-        """Why the stream has ended before its proper end."""
+        """The reason why the stream ended abnormally."""
 
     @property
     def inbox(self) -> Collection[bytes]:
-        """Messages that have arrived and were not taken."""
+        """The received messages that have not been read."""
 
     @property
     def meter(self) -> StreamMeter | None:
-        """What counts its messages for observers."""
+        """The byte and message counter for observers."""
 
     async def arrival(self) -> None:
-        """Wait until something arrives, or the stream is over. Cancellation: nothing is lost."""
+        """Wait until something arrives or the stream ends. Safe to cancel."""
 
     async def receive(self) -> bytes | None:
-        """Return the next message, or None when there will be none here. Cancellation: nothing is lost."""
+        """Return the next message, or None if this stream has no more. Safe to cancel."""
 
     def send(self, message: bytes, *, end: bool = False) -> bool:
         """Queue a message; False when the caller should wait for :meth:`room` before the next."""
@@ -56,13 +54,13 @@ class CallStream(Protocol):
         """Queue the end of the request."""
 
     async def room(self) -> None:
-        """Wait until more may be queued, or nobody wants it any more. Cancellation: nothing is lost."""
+        """Wait until the send queue has capacity or the stream ends. Safe to cancel."""
 
     def reset(self, error_code: int) -> None:
-        """Abandon what is under way at once."""
+        """Send RST_STREAM immediately."""
 
     def fail(self, failure: Failure) -> None:
-        """End the stream from our side."""
+        """Fail the stream locally."""
 
     def release(self) -> None:
-        """Say that the call is over; what was still open is reset."""
+        """Release the stream, resetting it if it is still open."""

@@ -1,11 +1,12 @@
-"""A call that is sent several times before it has failed (gRFC A6, "Hedging Policy").
+"""Hedging: concurrent attempts of one call (gRFC A6, "Hedging Policy").
 
-    first attempt ──delay──▶ second ──delay──▶ third …        non-fatal failure: the next one at once
-          └───────────────────┴──────────────────┴──▶ first answer, or a fatal failure: it is the call, the others end
+::
 
-There is no task for an attempt. The timer of the channel sends the next one; what arrives for any of them is noticed by
-the connection's reader, which only wakes somebody: the task that waits in the call, or the timer's if there is none.
-That one reviews all attempts and decides.
+    first attempt ──delay──▶ second ──delay──▶ third …      a non-fatal failure starts the next one immediately
+          └───────────────────┴──────────────────┴──▶ the first response or fatal failure wins; the rest are cancelled
+
+Attempts have no tasks. The channel's timer starts them. When something arrives for one, the connection's reader only
+wakes the task that waits on the call, or else the timer task. That task reviews all attempts and decides.
 """
 
 from __future__ import annotations
@@ -42,11 +43,10 @@ _log = logging.getLogger("orbit_net.client")
 
 
 class Attempt:
-    """What one attempt knows: its place in the queue while it waits for a stream, then its stream, or why it has none.
+    """One hedged attempt: queued in the transport, then with a stream or a ``refusal``.
 
-    It is a :class:`PendingCall`, and the waiter of its stream, so ``begin``, ``refuse`` and
-    ``set`` are called by other tasks and only take notice. ``number`` is how many attempts came before; ``tried`` are
-    the connections that attempts of this call were sent on: a pick that can does better to avoid them.
+    It is a :class:`PendingCall` and the waiter of its stream. Other tasks call ``begin``, ``refuse`` and ``set``, which
+    never choose a winner. ``number`` counts the earlier attempts, and ``tried`` holds their connections.
     """
 
     __slots__ = (
@@ -86,56 +86,55 @@ class Attempt:
     # --- called by the transport and the connection ----------------------------------------------
 
     def begin(self, connection: Connection) -> Stream | None:
-        """Send the attempt on ``connection``; return its stream, None where it has not got one."""
+        """Send the attempt on ``connection``. Return its stream, or None if that could not be opened."""
         self.waiting = False
         self._owner.begin_attempt(self, connection)
         return self.stream
 
     def refuse(self, error: OrbitError) -> None:
-        """Take notice that there is no connection."""
+        """Record that the attempt got no connection."""
         self.reject(refusal_of(error), error)
 
     def reject(self, failure: Failure, cause: BaseException) -> None:
-        """Take notice of why the attempt has not begun."""
+        """Record why the attempt could not be sent."""
         self.waiting = False
         self.refusal = failure
         self.cause = cause
         self._owner.notice(self)
 
     def set(self) -> None:
-        """Something arrived on the stream."""
+        """Handle an event on the stream."""
         self._owner.notice(self)
 
-    # --- what the stream says --------------------------------------------------------------------
+    # --- state -----------------------------------------------------------------------------------
 
     @property
     def healthy(self) -> bool:
-        """Whether the stream takes messages."""
+        """Whether the stream accepts messages."""
         stream = self.stream
         return stream is not None and stream.failure is None and not stream.ended
 
     @property
     def unsent(self) -> int:
-        """How many bytes the stream has queued; 0 without one."""
+        """The bytes queued on the stream; 0 without a stream."""
         return 0 if self.stream is None else self.stream.queued_bytes
 
     @property
     def answered(self) -> bool:
-        """Whether this is an answer: response headers, which commit a call (gRFC A6), or OK without any."""
+        """Whether the server sent response headers, which commit the call (gRFC A6), or a trailers-only OK."""
         stream = self.stream
         return stream is not None and (stream.headers is not None or self.succeeded)
 
     @property
     def succeeded(self) -> bool:
-        """Whether the server has answered with OK."""
+        """Whether the attempt ended with OK."""
         stream = self.stream
         return stream is not None and stream.ended and outcome_of(stream.trailers, stream.headers).status is Status.OK
 
     @property
     def failed(self) -> Status | None:
-        """The status that the attempt has failed with, None while it may still succeed."""
+        """The status with which the attempt failed; None while it may still succeed."""
         stream = self.stream
-        # It waits for a stream, or was refused one: there was no connection, or none that takes its headers.
         if stream is None:
             return None if self.refusal is None else self.refusal.status
         if stream.failure is not None:
@@ -144,16 +143,15 @@ class Attempt:
 
     @property
     def pushback(self) -> float | None:
-        """The seconds that the server asks to wait, below 0 for "do not try again"."""
+        """The server's pushback in seconds; negative means "do not retry"."""
         stream = self.stream
-        # Only a server that has ended the call in order can ask for something; a reset has no trailers.
         return None if stream is None or stream.failure is not None else read_pushback(stream.trailers)
 
     def release(self) -> None:
-        """Let go of the stream, which is reset if it was still open."""
+        """Release the stream, resetting it if it is still open."""
         stream, self.stream = self.stream, None
         if stream is not None:
-            # Else the reset that follows would be news of this attempt, and the loser would be judged once more.
+            # Stop watching first, or the reset would trigger another review of this attempt.
             stream.watch(None)
             stream.release()
 
@@ -163,11 +161,11 @@ class Attempt:
 
 
 class FanoutStream:
-    """The streams of a hedged call, in the shape of one that has received nothing yet.
+    """The streams of a hedged call, presented as one stream that has received nothing yet.
 
-    Receiving returns None when one attempt was chosen: the call looks for its stream again then, and finds that one. It
-    never waits for room: what is queued on each attempt is bounded by the replay buffer of the call, and the call that
-    outgrows it goes on with one attempt. At most one task may wait to receive.
+    Receiving returns None once an attempt is chosen; the call then switches to that attempt's stream. Sending applies
+    no backpressure before the choice, because the replay buffer bounds what is queued. At most one task may wait to
+    receive.
     """
 
     __slots__ = ("_fanout", "_waiter", "failure")
@@ -184,10 +182,7 @@ class FanoutStream:
         self._waiter: anyio.Event | None = None
 
     async def arrival(self) -> None:
-        """Wait until an attempt was chosen, or the call has failed.
-
-        Cancellation: nothing is lost; the next call waits again.
-        """
+        """Wait until an attempt is chosen or the call fails. Safe to cancel."""
         fanout = self._fanout
         if self._waiter is not None:
             raise LocalProtocolError("another task is already receiving from this call")
@@ -197,31 +192,31 @@ class FanoutStream:
                 await event.wait()
             finally:
                 self._waiter = None
-                # For the others too. The first attempt is answered, this task is woken and, before it runs, cancelled:
-                # nobody else was woken for the answer, and the other attempts would run on in their servers.
+                # Also on cancellation: if this task was woken for a response and then cancelled, no other task would
+                # cancel the losing attempts.
                 fanout.review()
 
     @property
     def awaited(self) -> bool:
-        """Whether a task waits for the decision."""
+        """Whether a task is waiting for the choice."""
         return self._waiter is not None
 
     def wake(self) -> None:
-        """Let the receiving task look again."""
+        """Wake the receiving task."""
         if self._waiter is not None:
             self._waiter.set()
 
     async def receive(self) -> bytes | None:
-        """Wait until an attempt was chosen, and return None."""
+        """Wait until an attempt is chosen, and return None."""
         await self.arrival()
         return None
 
     def send(self, message: bytes, *, end: bool = False) -> bool:
-        """Queue a message on every attempt; on one only, if the call cannot keep it for the others."""
+        """Queue a message on every attempt, or only on the chosen one if the call is committed."""
         fanout = self._fanout
         fanout.review()
-        # gRFC A6, "Memory Management: Buffering": a call that outgrows its buffer is committed. Which of the attempts
-        # that are under way stays has to be said now, or this message would be sent on all and kept for none.
+        # A call that exceeds its buffer is committed (gRFC A6, "Memory Management: Buffering"). Choose an attempt now,
+        # since this message cannot be replayed.
         if fanout.committed:
             fanout.commit()
             stream = fanout.stream
@@ -243,40 +238,34 @@ class FanoutStream:
             stream.send_end()
 
     async def room(self) -> None:
-        """Wait for room on the attempt that was chosen."""
+        """Wait for send capacity on the chosen attempt, if there is one."""
         stream = self._fanout.stream
-        # Before the choice there is nothing to wait for: no attempt has more in its queue than the replay buffer keeps.
         if stream is not None and stream is not self:
             await stream.room()
 
     def reset(self, error_code: int) -> None:
-        """Abandon all attempts at once."""
+        """Reset all attempts immediately."""
         for stream in self._fanout.running():
             stream.reset(error_code)
 
     def fail(self, failure: Failure) -> None:
-        """End the call from our side."""
+        """Fail the stream locally."""
         self.failure = failure
         self.wake()
 
     def release(self) -> None:
-        """Say that the call is over: all attempts are reset."""
+        """Release all attempts."""
         self._fanout.release()
 
     def __repr__(self) -> str:
         return f"<FanoutStream of {self._fanout!r}>"
 
 
-# Whether the next attempt of a hedged call is sent, and when: pure policy.
-#
-# Source: gRFC A6, "Hedging Policy". The attempts themselves are in :mod:`orbit_net._rpc.client.retry.hedging`.
-
-
 class HedgeState:
-    """What the attempts of one call have used up.
+    """The hedging policy applied to one call: whether another attempt may be sent. Does no I/O.
 
-    ``sent`` attempts were begun, the first included. ``frozen``: no more are, because a server or the throttle said
-    so; that is final for the call.
+    ``sent`` counts attempts, including the first. ``frozen`` means that pushback or the throttle has stopped further
+    attempts for good.
     """
 
     __slots__ = ("_policy", "_throttle", "frozen", "sent")
@@ -294,15 +283,12 @@ class HedgeState:
 
     @property
     def more(self) -> bool:
-        """Whether the policy has another attempt; what the throttle says is asked when it is due."""
+        """Whether the policy allows another attempt. The throttle is checked only when that is due."""
         return self.sent < self._policy.attempts and not self.frozen
 
     def take(self) -> int | None:
-        """Return how many attempts came before the next one, which is sent now, or None when there is none.
-
-        The first attempt is always sent.
-        """
-        # The first attempt is the call itself, and no extra load: only hedges are throttled (gRFC A6).
+        """Count the next attempt and return its zero-based number, or None if no more are allowed."""
+        # Only hedges are throttled, never the first attempt (gRFC A6).
         if self.sent and self._throttle is not None and not self._throttle.open:
             self.frozen = True
         if not self.more:
@@ -311,10 +297,9 @@ class HedgeState:
         return self.sent - 1
 
     def failed(self, status: Status, pushback: float | None) -> bool:
-        """Count a failure, and return whether the call goes on without that attempt.
+        """Count a failure, and return whether it is non-fatal.
 
-        ``pushback`` are the seconds that the server asked for, below 0 for "do not try again", which stops hedges but
-        not the attempts that are under way.
+        A negative ``pushback`` stops further hedges, but not the attempts in flight.
         """
         refused = pushback is not None and pushback < 0
         non_fatal = status in self._policy.non_fatal_status_codes
@@ -329,15 +314,13 @@ class HedgeState:
 
 
 class HedgedCall:
-    """What stands between one call and the transport: it asks that for attempts, until one of them is the call.
+    """The concurrent attempts of one hedged call. It stands in for the transport until one attempt is chosen.
 
-    The call knows it as its :class:`~orbit_net._rpc.client.retry.retry.StreamSource`, and its attempts as their
-    :class:`~orbit_net._rpc.client.retry.hedging.AttemptOwner`. What holds over all attempts stays with the call: its
-    deadline, its failure, and what it has sent.
+    The deadline, the failure and the replay buffer stay with the :class:`~orbit_net._rpc.client.lifecycle.Call`.
 
-    Invariants: the stream of the call is the :class:`~orbit_net._rpc.client.retry.hedging.FanoutStream` while an
-    attempt is under way and none is chosen, then the chosen one's. An attempt is in ``_attempts`` until it was chosen,
-    has failed or was let go; nothing here is held by what it holds once the call is over.
+    Invariants: while attempts are in flight and none is chosen, the call's stream is the :class:`FanoutStream`. An
+    attempt stays in ``_attempts`` until it is chosen, fails or is released. No reference cycle remains after the call
+    is closed.
     """
 
     __slots__ = (
@@ -364,7 +347,7 @@ class HedgedCall:
         assert method.hedging is not None
         self.stats: HedgingStats = HedgingStats(retries.hedging)
         self._call: Call
-        """Set by the first :meth:`submit`: before that there is nothing to tell it."""
+        """Set by the first :meth:`submit` or :meth:`withdraw`."""
         self._transport = transport
         self._timers = timers
         self._retries = retries
@@ -385,11 +368,11 @@ class HedgedCall:
 
     @property
     def last_error(self) -> OrbitError | None:
-        """Why there is no connection; None while there is one, or the reason is not known."""
+        """The transport's last connection error."""
         return self._transport.last_error
 
     def submit(self, call: Call) -> None:
-        """Send the first attempt, or, when the call asks again, look at what has become of those that are under way."""
+        """Start the first attempt or, on later calls, review those in flight."""
         self._call = call
         if not self._hedges.sent:
             self._next_attempt()
@@ -397,12 +380,12 @@ class HedgedCall:
             self.review()
 
     def withdraw(self, call: Call) -> None:
-        """Give up, if the call is over. Where only its task has left off waiting, the attempts go on.
+        """Stop the attempts if the call has ended.
 
-        They were sent, or will be, and their answers count when the call is asked for them again. But the task may have
-        been woken for news of them and cancelled before it ran, so they are looked at here.
+        If only the waiting task was cancelled, the attempts continue. They are reviewed here, because that task may
+        have been woken for an event that it never handled.
         """
-        self._call = call  # which may never have asked for a stream
+        self._call = call  # it may never have been submitted
         if call.closed:
             self.release()
         elif call.failure is not None:
@@ -410,12 +393,12 @@ class HedgedCall:
         else:
             self.review()
             return
-        self._wake_receiver()  # where no attempt is under way, the call has no stream that could be failed
+        self._wake_receiver()  # with no attempt in flight, there is no stream whose failure would wake it
 
     # --- attempts --------------------------------------------------------------------------------
 
     def _next_attempt(self) -> bool:
-        """Send the next attempt, or wait for a connection for it; False when there is none."""
+        """Submit the next attempt to the transport. Return False if no more are allowed."""
         number = None if self._retries.closed and self._hedges.sent else self._hedges.take()
         if number is None:
             return False
@@ -431,7 +414,7 @@ class HedgedCall:
         self._attempts.append(attempt)
         try:
             self._submit(attempt)
-        except ConfigurationError:  # the channel is not open: the next operation must be told so too
+        except ConfigurationError:  # the channel is not open: the next operation must raise this too
             self._attempts.remove(attempt)
             self._hedges.sent -= 1
             raise
@@ -442,7 +425,7 @@ class HedgedCall:
         self._transport.submit(attempt)
 
     def begin_attempt(self, attempt: Attempt, connection: Connection) -> None:
-        """Send an attempt on ``connection``, and what was sent on the others before."""
+        """Open the attempt's stream on ``connection``, and replay the request on it."""
         call = self._call
         try:
             stream = call.open_stream(connection, attempt.number)
@@ -456,18 +439,18 @@ class HedgedCall:
         if attempt.number:
             self.stats.add(hedges=1)
         elif self._hedges.sent == 1:
-            # gRFC A6 counts hedgingDelay from one attempt to the next. The first one may have waited for a connection
-            # long after it was asked for: counted from then, all would be sent the moment that there is one.
+            # Count hedgingDelay from when the first attempt is sent (gRFC A6). Counted from its submission, all
+            # attempts would go out together after a slow connect.
             self._after(self._hedges.delay)
         if self._fanout is None:
             self._fanout = FanoutStream(self)
         call.attach(self._fanout, connection.peer)
-        # Who was woken for older news finds a stream now, and is content with that: somebody else has to look.
+        # A task woken for an earlier event now finds a stream and skips the review, so schedule another.
         if self._dirty and not self._reviewing:
             self._schedule_review()
 
     def _after(self, seconds: float) -> None:
-        """Send the next attempt in ``seconds``, whatever was planned before."""
+        """Schedule the next attempt in ``seconds``, replacing any earlier schedule."""
         if self._delayed:
             self._retries.remove(self)
         self._delayed = self._hedges.more and not self._retries.closed
@@ -475,28 +458,29 @@ class HedgedCall:
             self._retries.add(self, seconds)
 
     def resume(self) -> None:
-        """Send the next attempt: it is due."""
+        """Start the next attempt, whose delay has elapsed."""
         self._delayed = False
         if self._finished:
             return
         if not self._next_attempt():
-            self._dirty = True  # it may have been the last hope
+            self._dirty = True  # all earlier attempts may have failed
             self.review()
             return
         while not self._hedges.delay and self._next_attempt():
             pass
         self._after(self._hedges.delay)
 
-    # --- news ------------------------------------------------------------------------------------
+    # --- review ----------------------------------------------------------------------------------
 
     @property
     def _finished(self) -> bool:
         return self._decided or self._call.ended
 
     def notice(self, attempt: Attempt) -> None:
-        """Have somebody look at the attempts. Called by readers and subchannels: decides nothing itself.
+        """Schedule a review after an event on ``attempt``.
 
-        A decision resets streams and sends on others, which a reader in the midst of a chunk must not do.
+        Connection readers call this. A review resets streams and sends on others, which a reader must not do while it
+        is processing a chunk.
         """
         if not self._dirty:
             self._dirty = True
@@ -504,7 +488,7 @@ class HedgedCall:
                 self._schedule_review()
 
     def _schedule_review(self) -> None:
-        """Wake whoever waits in the call; if nobody does, the answer must still end the others: the timer's task."""
+        """Wake a task that waits on the call. Without one, use the timer task: losers must still be cancelled."""
         fanout = self._fanout
         asked = self._call.resubmit()
         if fanout is not None and fanout.awaited:
@@ -513,15 +497,15 @@ class HedgedCall:
             self._wakeup = self._timers.add(anyio.current_time(), self)
 
     def expire(self) -> None:
-        """Look at news that no task was waiting for."""
+        """Run a review in the timer task."""
         self._wakeup = None
         self.review()
 
     def review(self) -> bool:
-        """Decide by what has arrived, if anything has; whether there is nothing left to wait for."""
+        """Process pending events of the attempts. Return whether an attempt is chosen or the call has ended."""
         if not self._reviewing:
             self._reviewing = True
-            # To send an attempt may bring news at once, a refusal, which comes back here: it is judged in this loop.
+            # Submitting an attempt may be refused synchronously; this loop handles that event too.
             while self._dirty and not self._finished:
                 self._dirty = False
                 self._decide()
@@ -529,8 +513,7 @@ class HedgedCall:
         return self._finished
 
     def _decide(self) -> None:
-        # Answers before failures. The second attempt has failed fatally and the first one is answered, both in one
-        # chunk that the reader took in: the user has the answer, and need not hear of the failure.
+        # A response takes precedence over a fatal failure that arrived in the same chunk.
         for attempt in self._attempts:
             if attempt.answered:
                 self._settle(attempt)
@@ -545,12 +528,12 @@ class HedgedCall:
             self._call.detach()
 
     def _survives(self, attempt: Attempt) -> bool:
-        """Go on without an attempt that has failed; False when the call has failed with it."""
+        """Handle a failed attempt. Return whether the call continues without it."""
         status, stream = attempt.failed, attempt.stream
         assert status is not None
         if self.committed:
             return False
-        # gRFC A6, "Transparent Retries", holds for each attempt: one that no server has seen takes none of the policy.
+        # A transparent retry does not count against the policy (gRFC A6, "Transparent Retries").
         if stream is not None and self._retries_transparently(stream):
             attempt.release()
             self._submit(attempt)
@@ -561,9 +544,9 @@ class HedgedCall:
         self._attempts.remove(attempt)
         if self._last is not None:
             self._last.release()
-        self._last = attempt  # how the call fails, if all others do: with the failure that came last
-        # gRFC A6, "Hedging Policy": a non-fatal failure sends the next one at once, unless the server pushes back;
-        # then the wait that it asks for takes the place of the delay, and the delay counts on from there.
+        self._last = attempt  # if all attempts fail, the call fails with the latest failure
+        # A non-fatal failure starts the next attempt immediately, or after the server's pushback (gRFC A6, "Hedging
+        # Policy").
         if pushback is None:
             self._next_attempt()
             pushback = self._hedges.delay
@@ -571,7 +554,7 @@ class HedgedCall:
         return True
 
     def _retries_transparently(self, stream: Stream) -> bool:
-        """Whether an attempt is sent again as if it had not been: the server's application never saw it."""
+        """Return whether an attempt that never reached the server application is sent again."""
         failure = stream.failure
         if failure is None or not failure.unprocessed or self._retries.closed:
             return False
@@ -586,15 +569,15 @@ class HedgedCall:
 
     @property
     def committed(self) -> bool:
-        """Whether the call cannot keep its messages any more."""
+        """Whether the call is committed, so that its messages cannot be replayed."""
         return self._call.replay.committed
 
     def running(self) -> list[Stream]:
-        """Return the streams that take messages."""
+        """Return the streams that accept messages."""
         return [attempt.stream for attempt in self._attempts if attempt.stream is not None and attempt.healthy]
 
     def commit(self) -> None:
-        """Go on with one attempt, the one that has sent most: the messages cannot be kept for more."""
+        """Choose the attempt that has sent the most, because the replay buffer is full."""
         if self._decided:
             return
         running = [attempt for attempt in self._attempts if attempt.healthy]
@@ -605,7 +588,7 @@ class HedgedCall:
             self.review()
 
     def _settle(self, attempt: Attempt) -> None:
-        """Take one attempt as the call: how it ends is how the call ends."""
+        """Choose ``attempt``, whose result becomes the call's, and abandon the others."""
         call = self._call
         self._decided = True
         others = [other for other in [*self._attempts, self._last] if other is not None and other is not attempt]
@@ -625,13 +608,13 @@ class HedgedCall:
         self._wake_receiver()
 
     def _wake_receiver(self) -> None:
-        """Let the receiving task see that there is nothing to wait for here any more."""
+        """Wake the task that waits on the fan-out stream."""
         fanout, self._fanout = self._fanout, None
         if fanout is not None:
             fanout.wake()
 
     def _abandon(self, attempt: Attempt) -> None:
-        """Let go of an attempt that is not wanted, and have it counted if it succeeds all the same."""
+        """Cancel a losing attempt, and count it as a duplicate if it succeeds anyway."""
         self._withdraw(attempt)
         stream = attempt.stream
         if stream is None:
@@ -642,8 +625,8 @@ class HedgedCall:
         elif attempt.healthy:
             self.stats.add(cancelled=1)
         attempt.stream = None
-        # The reset and the answer may cross: the server has done the work twice, and the owner of the method, who said
-        # that this is harmless, should see how often. So the connection listens for the trailers a while longer.
+        # The reset may cross the response. The connection watches for late trailers, so that the duplicate execution is
+        # counted.
         stream.abandon(self._answered_late)
 
     def _answered_late(self, trailers: HeaderBlock) -> None:
@@ -652,7 +635,7 @@ class HedgedCall:
 
     def _count_duplicate(self) -> None:
         self.stats.add(duplicates=1)
-        _log.debug("a hedge of %s was completed beside the answer that counts", self._method.path)
+        _log.debug("a losing hedged attempt of %s also succeeded: the RPC ran more than once", self._method.path)
 
     # --- the end ---------------------------------------------------------------------------------
 
@@ -662,7 +645,7 @@ class HedgedCall:
             self._transport.withdraw(attempt)
 
     def _cancel_pending(self) -> None:
-        """Send nothing more: neither what waits for a stream nor what was to follow."""
+        """Withdraw the queued attempts and cancel the timers."""
         for attempt in self._attempts:
             self._withdraw(attempt)
         if self._delayed:
@@ -673,7 +656,7 @@ class HedgedCall:
             self._wakeup = None
 
     def release(self) -> None:
-        """Reset all attempts, and plan no more: the call was left."""
+        """Release all attempts, because the call is closed."""
         self._cancel_pending()
         attempts, self._attempts, self._last = [*self._attempts, self._last], [], None
         for attempt in attempts:

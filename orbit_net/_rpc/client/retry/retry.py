@@ -1,4 +1,4 @@
-"""A call's way to a stream: connecting, the deadline, failing, and beginning again."""
+"""The retry policy applied to one call: whether to retry, and after what delay (gRFC A6). Does no I/O."""
 
 from __future__ import annotations
 
@@ -20,17 +20,13 @@ if TYPE_CHECKING:
 
 
 def attempt_headers(timers: Timers, deadline: float | None, previous: int) -> Sequence[Field]:
-    """Return the fields of an attempt that has to be over at ``deadline`` and that ``previous`` ones came before."""
+    """Return the ``grpc-timeout`` and ``grpc-previous-rpc-attempts`` headers of an attempt, where they apply."""
     before = ((b"grpc-previous-rpc-attempts", b"%d" % previous),) if previous else ()
     if deadline is None:
         return before
-    # One whose time has just passed is sent all the same: its timer ends it.
+    # If the deadline has just passed, send the attempt anyway: the timer ends it.
     return (b"grpc-timeout", encode_timeout(max(deadline - timers.now(), 1e-9))), *before
 
-
-# Whether and when a failed call is tried again: pure policy, with chance as an argument.
-#
-# Source: gRFC A6. What is never sent twice is in :mod:`orbit_net._rpc.client.retry.budget`.
 
 _JITTER: Final = 0.2
 _NEVER: Final = -1.0
@@ -40,29 +36,26 @@ def backoff(policy: RetryPolicy, retry: int, random: Random) -> float:
     """Return the seconds to wait before the ``retry``-th retry (>= 1): ± 20 % around the policy's value."""
     delay, longest = policy.backoffs
     for _ in range(retry - 1):
-        delay *= policy.backoff_multiplier  # not a power, which overflows
+        delay *= policy.backoff_multiplier  # a power could overflow
     return min(delay, longest) * random.uniform(1 - _JITTER, 1 + _JITTER)
 
 
 def read_pushback(trailers: HeaderBlock | None) -> float | None:
-    """Return the seconds that ``grpc-retry-pushback-ms`` asks for, below 0 for "do not retry", None without it.
-
-    What is no number means "do not retry" too.
-    """
+    """Return ``grpc-retry-pushback-ms`` in seconds; negative means "do not retry", None that it is absent."""
     value = None if trailers is None else trailers.get(b"grpc-retry-pushback-ms")
     if value is None:
         return None
     digits = value.strip()
-    # gRFC A6: a negative number, or none at all, is "do not retry". Twelve digits are 30 years; more is no delay that
-    # anybody means, and int() of a very long text is slow.
+    # A negative or malformed value means "do not retry" (gRFC A6). Twelve digits are 30 years, and int() is slow on
+    # very long input.
     return int(digits) / 1_000 if digits.isdigit() and len(digits) <= 12 else _NEVER
 
 
 class RetryState:
-    """What the attempts of one call have used up.
+    """The retry bookkeeping of one call.
 
-    ``previous`` attempts are those that counted, which transparent ones do not. ``max_attempts`` is all that the
-    channel allows, whatever the policy says.
+    ``previous`` counts earlier attempts, excluding transparent retries. ``max_attempts`` is the channel's cap on the
+    policy.
     """
 
     __slots__ = ("_attempts", "_policy", "_since_pushback", "_throttle", "previous", "transparent")
@@ -76,9 +69,9 @@ class RetryState:
         self._since_pushback = 0
 
     def take_transparent(self, *, unsent: bool) -> bool:
-        """Whether a call that the server's application never saw is tried again at once.
+        """Return whether an attempt that the server application never saw is retried transparently.
 
-        Always if it never left the client, and once if it reached the server's transport.
+        It always is if it never left the client, and once per call if it reached the server's transport.
         """
         if unsent:
             return True
@@ -86,7 +79,7 @@ class RetryState:
         return not used
 
     def eligible(self, status: Status) -> bool:
-        """Whether the policy would try again after ``status``, tokens and pushback aside."""
+        """Return whether the policy allows a retry after ``status``, ignoring the throttle and pushback."""
         policy = self._policy
         return policy is not None and status in policy.retryable_status_codes and self.previous + 1 < self._attempts
 
@@ -96,20 +89,14 @@ class RetryState:
         refused = pushback is not None and pushback < 0
         retryable = policy is not None and status in policy.retryable_status_codes
         if throttle is not None and (retryable or refused):
-            # Counted whether or not there is another attempt (gRFC A6): a failure that used up the
-            # last one says as much of the server. Before it is asked whether it is open, so the
-            # failure that halves the tokens is not tried again.
+            # Count the failure even if no attempt is left, and before checking the throttle: the failure that reaches
+            # the threshold is not retried (gRFC A6).
             throttle.failed()
         if refused or policy is None or not self.eligible(status) or (throttle is not None and not throttle.open):
             return None
         self.previous += 1
         if pushback is not None:
-            # gRFC A6: a server that says when takes over, and the backoff begins anew behind it.
-            #
-            #     UNAVAILABLE                   retry after about initial_backoff
-            #     UNAVAILABLE                   … times the multiplier
-            #     UNAVAILABLE, pushback 2000    after 2 s, exactly
-            #     UNAVAILABLE                   after about initial_backoff again
+            # Pushback replaces this delay and resets the exponential backoff (gRFC A6).
             self._since_pushback = 0
             return pushback
         self._since_pushback += 1

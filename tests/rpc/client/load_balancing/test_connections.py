@@ -337,7 +337,7 @@ async def test_the_states_of_a_single_connection():
             await until(lambda: seen[-1] is Connectivity.SHUTDOWN)
         channel.connect()
         assert channel.state is Connectivity.SHUTDOWN
-        with pytest.raises(ConfigurationError, match="does not change any more"):
+        with pytest.raises(ConfigurationError, match="SHUTDOWN"):
             await channel.wait_for_state_change(Connectivity.SHUTDOWN)
 
 

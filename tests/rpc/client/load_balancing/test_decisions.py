@@ -14,8 +14,8 @@ from orbit_net._rpc.client.balancer.aggregate import aggregate, aggregate_ring
 from orbit_net._rpc.client.balancer.policies.least_request import least_busy
 from orbit_net._rpc.client.balancer.policies.registry import policy_for
 from orbit_net._rpc.client.balancer.policies.ring_hash import Ring
-from orbit_net._rpc.client.balancer.policies.round_robin import Turns
-from orbit_net._rpc.client.balancer.policies.weighted_round_robin import Shares, usable
+from orbit_net._rpc.client.balancer.policies.round_robin import Cycle
+from orbit_net._rpc.client.balancer.policies.weighted_round_robin import EdfScheduler, usable
 from orbit_net._rpc.client.balancer.policies.xxhash import xxh64
 from orbit_net._rpc.client.balancer.reported_weight import ReportedWeight
 from orbit_net._rpc.transport.happy_eyeballs import HappyEyeballs, interleave, race
@@ -48,7 +48,7 @@ def random():
 @pytest.mark.parametrize("start", [0, 2, 7])
 def test_turns_are_fair_at_every_moment(start):
     """After any number of picks no item is ahead of another by more than one."""
-    turns, counts = Turns("abc", start), Counter(dict.fromkeys("abc", 0))
+    turns, counts = Cycle("abc", start), Counter(dict.fromkeys("abc", 0))
     first = turns.pick()
     counts[first] += 1
     assert first == "abc"[start % 3]
@@ -64,7 +64,7 @@ def test_shares_follow_weights(random):
     """1,000 picks come within two of what the weights say, whatever their unit."""
     for unit in (1.0, 1e-6, 1e9):
         weights = [unit * weight for weight in (1, 2, 3, 4)]
-        shares = Shares("abcd", weights, random)
+        shares = EdfScheduler("abcd", weights, random)
         counts = Counter(shares.pick() for _ in range(1_000))
         for item, weight in zip("abcd", (100, 200, 300, 400), strict=True):
             assert abs(counts[item] - weight) <= 2
@@ -72,7 +72,7 @@ def test_shares_follow_weights(random):
 
 def test_shares_are_evenly_spread(random):
     """An item with half of the weight never has a long run of its own; one with a tenth comes regularly."""
-    shares = Shares("abcdef", [5, 1, 1, 1, 1, 1], random)
+    shares = EdfScheduler("abcdef", [5, 1, 1, 1, 1, 1], random)
     picked = "".join(shares.pick() for _ in range(1_000))
     assert "aaaa" not in picked
     for item in "bcdef":
@@ -83,7 +83,7 @@ def test_shares_are_evenly_spread(random):
 def test_new_schedules_are_not_biased(random):
     """A schedule that is made again after each pick gives every item about its share all the same."""
     weights = [1.0] * 8 + [2.0] * 4
-    counts = Counter(Shares(range(12), weights, random).pick() for _ in range(20_000))
+    counts = Counter(EdfScheduler(range(12), weights, random).pick() for _ in range(20_000))
     heavy = sum(counts[item] for item in range(8, 12)) / 20_000
     assert heavy == pytest.approx(0.5, abs=0.03)
 
@@ -339,8 +339,8 @@ def test_a_pick_costs_less_than_20_microseconds(count, random):
     """Of ten backends and of ten thousand; the ring of these has 102,400 places at least."""
     items = [Busy(number % 7) for number in range(count)]
     ring = Ring.of([(f"h{n}:1", 1.0) for n in range(count)], smallest=102_400, largest=1_048_576)
-    shares = Shares(items, [1 + number % 5 for number in range(count)], random)
-    turns = Turns(items, 3)
+    shares = EdfScheduler(items, [1 + number % 5 for number in range(count)], random)
+    turns = Cycle(items, 3)
     costs = {
         "round_robin": cost(turns.pick),
         "weighted_round_robin": cost(shares.pick),

@@ -1,4 +1,4 @@
-"""Client-side health checks (gRFC A17): who says that it is not serving is not picked."""
+"""Client-side health checks (gRFC A17): who not serving is not picked."""
 
 import anyio
 import pytest
@@ -64,7 +64,7 @@ async def test_only_healthy_servers_are_picked():
         channel.connect()
         await until(lambda: sum("not serving" in repr(one) for one in channel.transport.backends) == 2)
         assert channel.state is Connectivity.TRANSIENT_FAILURE, "SERVICE_UNKNOWN is not SERVING"
-        with pytest.raises(RpcError, match=r"none of 2 backends is ready: .* says that it is not serving") as raised:
+        with pytest.raises(RpcError, match=r"none of 2 backends is ready: .* not serving") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
         registries.set(0, ServingStatus.SERVING)

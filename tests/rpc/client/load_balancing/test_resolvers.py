@@ -172,7 +172,7 @@ async def test_schemes_of_users():
 
 def test_contradictions():
     """A connector leaves nothing to resolve."""
-    with pytest.raises(ConfigurationError, match="a connector leaves nothing to resolve"):
+    with pytest.raises(ConfigurationError, match="connector cannot be combined"):
         Channel("a:1", connector=lambda: None, resolver=Scripted())
     with pytest.raises(ConfigurationError, match=r"ResolvedEndpoint\.addresses is empty"):
         ResolvedEndpoint(addresses=())

@@ -1,4 +1,4 @@
-"""The policies of load balancing, each beside its mathematics."""
+"""The load balancing policies and their algorithms."""
 
 from orbit_net._rpc.client.balancer.policies.policy import Picker, Policy
 from orbit_net._rpc.client.balancer.policies.registry import policy_for

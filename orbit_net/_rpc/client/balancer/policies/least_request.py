@@ -1,4 +1,4 @@
-"""Least request: the less busy of a few (gRFC A48)."""
+"""The least request policy (gRFC A48)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Busy(Protocol):
-    """What has a number of open calls."""
+    """An item with a number of outstanding calls."""
 
     @property
     def active(self) -> int:
@@ -26,11 +26,8 @@ Item = TypeVar("Item", bound=Busy)
 
 
 def least_busy(items: Sequence[Item], random: Random, choices: int) -> Item:
-    """Return the item with the fewest open calls of ``choices`` taken by chance; the cost does not depend on how many.
-
-    The same item may be taken twice, as in the gRFC: what matters is that the busiest is hardly ever chosen.
-    """
-    # A third of what ``randrange`` costs, and uneven only in the last of 53 bits.
+    """Return the least busy of ``choices`` items, sampled with replacement as in the gRFC."""
+    # Three times faster than randrange(), with negligible bias.
     count = len(items)
     best = items[int(random.random() * count)]
     least = best.active
@@ -43,10 +40,10 @@ def least_busy(items: Sequence[Item], random: Random, choices: int) -> Item:
 
 
 class LeastRequestPicker(Generic[CandidateT]):
-    """Picks the least busy of a few of the backends that were READY.
+    """Picks the least busy of a random sample of READY backends.
 
-    The numbers are those of the moment of the pick, and of this client alone. Calls that wait for a stream count too:
-    a server whose streams are all taken is as busy as its queue is long, and not just as its limit.
+    The counts are current and local to this client. They include queued calls, so that saturated backends can still be
+    compared.
     """
 
     __slots__ = ("_choices", "_random", "_ready")
@@ -57,12 +54,12 @@ class LeastRequestPicker(Generic[CandidateT]):
         self._choices = choices
 
     def pick(self, call: PickInfo) -> CandidateT | None:
-        """Return the least busy of a few."""
+        """Return the backend for a call."""
         return least_busy(self._ready, self._random, self._choices)
 
 
 class LeastRequestPolicy(Policy[CandidateT]):
-    """``least_request``."""
+    """The ``least_request`` policy."""
 
     name = "least_request"
 
@@ -71,5 +68,5 @@ class LeastRequestPolicy(Policy[CandidateT]):
         self._random = random
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> LeastRequestPicker[CandidateT] | None:
-        """Choose among those that are READY."""
+        """Return a picker over the READY backends."""
         return LeastRequestPicker(ready, self._random, self._choices) if ready else None

@@ -1,4 +1,4 @@
-"""Pick first: one backend that has all addresses, and its connection goes to the first that answers."""
+"""The pick first policy: a single backend that races all addresses."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ if TYPE_CHECKING:
 
 
 class FirstPicker(Generic[CandidateT]):
-    """Picks the one there is.
-
-    In whatever state that is: its subchannel connects when a call comes, and keeps or refuses calls until it has.
-    """
+    """Picks the only backend, in any state. Its subchannel connects on demand, and queues or refuses calls."""
 
     __slots__ = ("_backend",)
 
@@ -29,7 +26,7 @@ class FirstPicker(Generic[CandidateT]):
 
 
 class PickFirstPolicy(Policy[CandidateT]):
-    """``pick_first``. Which address is used is decided where they are dialled, not here."""
+    """The ``pick_first`` policy. The dialer chooses the address."""
 
     name = "pick_first"
     lazy = True
@@ -39,10 +36,9 @@ class PickFirstPolicy(Policy[CandidateT]):
         self._backends: Sequence[CandidateT] = ()
 
     def update_backends(self, backends: Sequence[CandidateT]) -> None:
-        """Take the one backend."""
+        """Store the only backend."""
         self._backends = backends
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> FirstPicker[CandidateT] | None:
-        """Return what picks it, READY or not; None where the resolver has given none."""
-        # The calls that wait for it wait in its own queue, in their order, and not with the balancer.
+        """Return a picker for the backend, READY or not; None if there is none."""
         return FirstPicker(self._backends[0]) if self._backends else None

@@ -1,10 +1,11 @@
-"""What a policy of load balancing is to its balancer: it makes pickers, and a picker picks.
+"""The interfaces between a balancer and its policy.
+
+::
 
     resolver ──update_backends──▶ policy ──update_state──▶ picker ──pick──▶ backend
-                  states of backends ──▲                     ▲── call
 
-As in gRPC, a policy is told what has changed, and decides then whatever can be decided before a call comes; a picker
-is what is asked for each call, so all of its cost is paid once a call. Neither waits or asks for the time.
+As in gRPC, a policy reacts to changes by building a picker, which then runs for each call and must be cheap. Neither
+blocks or reads the clock.
 """
 
 from __future__ import annotations
@@ -23,23 +24,23 @@ if TYPE_CHECKING:
 
 
 class Candidate(Protocol):
-    """What policies read of a backend. They never change its state themselves."""
+    """A policy's view of a backend."""
 
     @property
     def name(self) -> str:
-        """What it is called, the same in each client."""
+        """The backend's name, which is the same in every client."""
 
     @property
     def endpoint(self) -> ResolvedEndpoint:
-        """What the resolver says of it: its weight, its key on a ring."""
+        """The resolver's endpoint, with its weight and hash key."""
 
     @property
     def state(self) -> Connectivity:
-        """Whether it may be picked; READY where its connection is and nothing speaks against it."""
+        """The backend's state: READY if it is connected, healthy and not ejected."""
 
     @property
     def health_pending(self) -> bool:
-        """Whether it is connected, and is not READY because it has not said yet whether it is healthy."""
+        """Whether the backend is connected but still waiting for its first health response."""
 
     @property
     def active(self) -> int:
@@ -47,22 +48,22 @@ class Candidate(Protocol):
 
     @property
     def reported(self) -> ReportedWeight | None:
-        """What its server has reported of its load; None before the first report."""
+        """The weight from the server's load reports; None before the first report."""
 
     def connect(self) -> None:
         """Request a connection without waiting for it. Only a lazy policy has to."""
 
 
 class PickInfo(Protocol):
-    """What a pick may depend on in a call."""
+    """A picker's view of a call."""
 
     @property
     def fields(self) -> Sequence[Field]:
-        """Its metadata."""
+        """The request metadata."""
 
     @property
     def hash_key(self) -> bytes | None:
-        """What it asks rings for."""
+        """The key for ring hash balancing."""
 
 
 CandidateT = TypeVar("CandidateT", bound=Candidate)
@@ -70,17 +71,17 @@ _Picked = TypeVar("_Picked", covariant=True)
 
 
 class Picker(Protocol[_Picked]):
-    """Chooses the backend of each call, by what its policy knew when it made the picker."""
+    """Chooses a backend for each call."""
 
     def pick(self, call: PickInfo) -> _Picked | None:
-        """Return the backend for a call, or None when it has to wait for news of backends."""
+        """Return the backend for a call, or None if it must wait for a state change."""
 
 
 class Policy(Protocol[CandidateT]):
-    """Makes pickers. What is not said here otherwise is what most policies do.
+    """A load balancing policy, which builds pickers.
 
-    ``name`` is that of the service config; ``lazy`` says that backends are connected when a call is for them, and not
-    before; ``merged`` that all endpoints are one backend, with all their addresses.
+    ``name`` is its name in the service config. If ``lazy``, backends connect only when picked. If ``merged``, all
+    endpoints form one backend.
     """
 
     name: str
@@ -88,16 +89,16 @@ class Policy(Protocol[CandidateT]):
     merged: bool = False
 
     def update_backends(self, backends: Sequence[CandidateT]) -> None:
-        """Take other backends, in the order of the resolver; for most, which there are matters when they are READY."""
+        """Receive a new list of backends, in resolver order. Does nothing by default."""
         return
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> Picker[CandidateT] | None:
-        """Return what picks from now on, when ``ready`` are those that are READY; None where all calls have to wait."""
+        """Return a new picker given the ``ready`` backends, or None if all calls must wait."""
 
     def tick(self, now: float) -> None:
-        """Look at what changes with time: the picker of the moment may pick otherwise after it."""
+        """Update time-dependent state, such as weights. Does nothing by default."""
         return
 
     def aggregate(self, counts: Mapping[Connectivity, int]) -> Connectivity:
-        """Return the state of all together: the best of all."""
+        """Return the channel's state from the number of backends in each state."""
         return aggregate(counts)

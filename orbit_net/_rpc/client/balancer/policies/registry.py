@@ -1,4 +1,4 @@
-"""Which policy each setting of load balancing asks for."""
+"""Construction of a load balancing policy from its settings."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 
 def policy_for(balancing: Balancing, random: Random) -> Policy[CandidateT]:
-    """Return what chooses as ``balancing`` says; of an OutlierDetection, its child."""
+    """Return the policy for ``balancing``; for outlier detection, that of its child."""
     match balancing:
         case OutlierDetection():
-            # Ejection is a state of the backend, so the child needs not know of it (gRFC A50 has it between the two).
+            # Ejection is part of a backend's state, so the child needs no wrapper.
             return policy_for(balancing.child, random)
         case PickFirst():
             return PickFirstPolicy()

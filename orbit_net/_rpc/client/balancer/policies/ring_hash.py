@@ -1,4 +1,4 @@
-"""The ring of consistent hashing, and what goes around it (gRFC A42)."""
+"""The ring hash policy: consistent hashing (gRFC A42, A76)."""
 
 from __future__ import annotations
 
@@ -21,18 +21,12 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.policies.policy import Candidate, PickInfo
 
 
-_NEAR = 64
-"""Places that a key goes on from a host that has just failed, before the ring of those that have not is made anew."""
+_MAX_SKIP = 64
+"""The number of ring entries searched past a newly failed backend, until the picker is rebuilt."""
 
 
 class Ring:
-    """Places of hosts in the order of their hashes (gRFC A42, "Ring Creation"); looking one up costs O(log n).
-
-    ``places`` are hashes and numbers of hosts, in order. In a ring made :meth:`of` hosts one with twice the weight has
-    twice the places. There are at least ``smallest`` and at most ``largest`` places in all, as in the gRFC; or, with
-    ``places``, each host has so many times its weight, whatever others there are, so that a host that leaves moves no
-    key but its own.
-    """
+    """A hash ring with O(log n) lookup (gRFC A42, "Ring Creation"). ``places`` are sorted (hash, host index) pairs."""
 
     __slots__ = ("_hashes", "_hosts")
 
@@ -42,7 +36,11 @@ class Ring:
 
     @classmethod
     def of(cls, hosts: Sequence[tuple[str, float]], *, smallest: int, largest: int, places: int | None = None) -> Ring:
-        """Return the ring of hosts, which have names and weights above 0, and are numbered as they come."""
+        """Build a ring from (name, positive weight) pairs, with entries in proportion to the weights.
+
+        By default it has between ``smallest`` and ``largest`` entries, as in the gRFC. With ``places``, each host gets
+        that many per unit of weight regardless of the others, so removing a host moves only its own keys.
+        """
         weights = [weight for _, weight in hosts]
         counts = _scaled(weights, smallest, largest) if places is None else _steady(weights, places, largest)
         return cls(
@@ -57,28 +55,27 @@ class Ring:
         return len(self._hashes)
 
     def find(self, value: int) -> int:
-        """Return the number of the host whose place is the first at or after ``value``; IndexError without any."""
+        """Return the host of the first entry at or after ``value``. Raises IndexError if the ring is empty."""
         at = bisect_left(self._hashes, value)
-        # Behind the last place the ring begins again with its first.
         return self._hosts[at if at < len(self._hosts) else 0]
 
     def following(self, value: int, limit: int) -> Iterator[int]:
-        """Yield the hosts of at most ``limit`` places after that of :meth:`find`, around the ring."""
+        """Yield the hosts of up to ``limit`` entries after that of :meth:`find`, wrapping around."""
         hosts = self._hosts
         at = bisect_left(self._hashes, value)
         for offset in range(1, min(limit, len(hosts) - 1) + 1):
             yield hosts[(at + offset) % len(hosts)]
 
     def only(self, numbers: Container[int]) -> Ring:
-        """Return the ring with the places of these hosts alone: a key goes to the first of them around the ring."""
+        """Return a ring with only the entries of these hosts."""
         every = zip(self._hashes, self._hosts, strict=True)
         return Ring([(place, number) for place, number in every if number in numbers])
 
     def share(self, number: int) -> float:
-        """Return which part of all hashes belongs to a host."""
+        """Return the fraction of the hash space that a host owns."""
         hashes, hosts = self._hashes, self._hosts
         owned = sum(
-            # A place owns the hashes since the one before it; one that is alone is at distance 0 from itself.
+            # An entry owns the range since its predecessor; a sole entry owns everything.
             (place - hashes[at - 1]) % (1 << 64) or (1 << 64) * (len(hashes) == 1)
             for at, place in enumerate(hashes)
             if hosts[at] == number
@@ -87,21 +84,21 @@ class Ring:
 
 
 def _scaled(weights: Sequence[float], smallest: int, largest: int) -> list[int]:
-    """Return the number of places of each host so that the lightest has a whole number, as gRFC A42 has it."""
+    """Return each host's number of entries, scaled so that the lightest gets a whole number (gRFC A42)."""
     total = math.fsum(weights)
     lightest = min(weights) / total
     scale = min(math.ceil(lightest * smallest) / lightest, float(largest))
     counts, target, made = [], 0.0, 0
     for weight in weights:
         target += scale * weight / total
-        # The sum of many fractions may pass a whole number by a hair.
+        # Tolerate floating-point error in the running sum.
         counts.append(max(0, math.ceil(target - 1e-9) - made))
         made += counts[-1]
     return counts
 
 
 def _steady(weights: Sequence[float], places: int, largest: int) -> list[int]:
-    """Return the number of places of each host by its weight alone; all are halved while there are too many."""
+    """Return each host's number of entries from its own weight, halving all until the ring fits ``largest``."""
     scale, largest = float(places), max(largest, len(weights))
     while True:
         counts = [max(1, round(scale * weight)) for weight in weights]
@@ -111,10 +108,10 @@ def _steady(weights: Sequence[float], places: int, largest: int) -> list[int]:
 
 
 class RingHashPicker(Generic[CandidateT]):
-    """Picks the backend whose place follows the hash of the call.
+    """Picks the backend whose ring entry follows the call's hash.
 
-    ``live`` is the ring of the ``backends`` that were not failing; it may be empty. Unlike other pickers this one looks
-    at the states of the moment, because it also picks what is not READY: a call makes its backend connect, and waits.
+    ``live`` is the possibly empty ring of the backends that were not failing. Unlike other pickers this one reads
+    current states, because it may pick an IDLE backend, which then connects.
     """
 
     __slots__ = ("_any_ready", "_backends", "_connecting", "_header", "_live", "_random")
@@ -129,7 +126,7 @@ class RingHashPicker(Generic[CandidateT]):
         self._connecting = Connectivity.CONNECTING in states
 
     def pick(self, call: PickInfo) -> CandidateT | None:
-        """Return the backend of the key, or of those after it the first that does not fail."""
+        """Return the key's backend, or the next one on the ring that is not failing."""
         live = self._live
         if not live:
             return None
@@ -139,8 +136,8 @@ class RingHashPicker(Generic[CandidateT]):
         backend = self._backends[live.find(value)]
         if backend.state is Connectivity.READY:
             return backend
-        if backend.state is Connectivity.TRANSIENT_FAILURE:  # only just: the ring of the others is older
-            near = map(self._backends.__getitem__, live.following(value, _NEAR))
+        if backend.state is Connectivity.TRANSIENT_FAILURE:  # it failed after this picker was built
+            near = map(self._backends.__getitem__, live.following(value, _MAX_SKIP))
             backend = next((one for one in near if one.state is not Connectivity.TRANSIENT_FAILURE), backend)
         return backend if _may_take(backend) else None
 
@@ -176,7 +173,7 @@ class RingHashPicker(Generic[CandidateT]):
 
 
 class RingHashPolicy(Policy[CandidateT]):
-    """``ring_hash``: calls of one key go to one backend, and a backend that leaves moves few keys."""
+    """The ``ring_hash`` policy: calls with the same key go to the same backend."""
 
     name = "ring_hash"
     lazy = True
@@ -189,38 +186,36 @@ class RingHashPolicy(Policy[CandidateT]):
         self._ring = Ring(())
 
     def update_backends(self, backends: Sequence[CandidateT]) -> None:
-        """Make their ring."""
+        """Build the ring."""
         settings = self._settings
-        # In an order of their own, lest two clients that list them differently have two rings.
-        self._backends = sorted(backends, key=_place)
-        hosts = [(_place(backend), backend.endpoint.weight) for backend in self._backends]
+        # Sort, so that the ring does not depend on the resolver's order.
+        self._backends = sorted(backends, key=_ring_key)
+        hosts = [(_ring_key(backend), backend.endpoint.weight) for backend in self._backends]
         smallest, largest, places = settings.min_ring_size, settings.max_ring_size, settings.places
         self._ring = Ring.of(hosts, smallest=smallest, largest=largest, places=places) if hosts else Ring(())
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> RingHashPicker[CandidateT]:
-        """Take those that fail off the ring."""
-        # Keys go past hosts that fail, but not past one that may yet be connected (gRFC A42, "Picker Behavior"): else
-        # the first calls of a channel, which has connected to nobody, would all go to whoever answers first. They need
-        # not walk past the failing: when most of many hosts fail, that would be long.
+        """Return a picker whose ring excludes the failing backends."""
+        # Skip failing backends, but not idle or connecting ones (gRFC A42, "Picker Behavior"), or a new channel's calls
+        # would all go to the first to connect. Filtering here keeps picks fast when many backends fail.
         failing = Connectivity.TRANSIENT_FAILURE
         live = {number for number, backend in enumerate(self._backends) if backend.state is not failing}
         ring = self._ring if len(live) == len(self._backends) else self._ring.only(live)
         return RingHashPicker(self._backends, ring, self._header, self._random)
 
     def aggregate(self, counts: Mapping[Connectivity, int]) -> Connectivity:
-        """Return the state of the ring, of which two failures are one."""
+        """Return the channel's state by the rules of gRFC A42."""
         return aggregate_ring(counts)
 
 
 def _may_take(backend: Candidate) -> bool:
-    """Whether a call may be given to a backend that need not be READY.
+    """Return whether a call may be handed to a backend that need not be READY.
 
-    Not to one that is connected and has not said how it is: its queue would be served at once, by a server that may be
-    about to say that it is not healthy (gRFC A17). The call waits for the word.
+    Not while its first health response is pending: its subchannel would start the call immediately (gRFC A17).
     """
     return backend.state is not Connectivity.TRANSIENT_FAILURE and not backend.health_pending
 
 
-def _place(backend: Candidate) -> str:
-    """Return what a backend is called on rings: the key that its resolver gave (gRFC A76), or its address."""
+def _ring_key(backend: Candidate) -> str:
+    """Return a backend's identity on the ring: the resolver's hash key (gRFC A76), else its address."""
     return backend.endpoint.hash_key or backend.name

@@ -1,4 +1,4 @@
-"""Round robin: one after the other."""
+"""The round robin policy."""
 
 from __future__ import annotations
 
@@ -16,11 +16,8 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 
-class Turns(Generic[Item]):
-    """Gives the items in turn, beginning with number ``start`` modulo their number.
-
-    Invariant: after ``n`` picks any two items were picked equally often, or one once more than the other.
-    """
+class Cycle(Generic[Item]):
+    """Cycles through the items, starting at index ``start`` modulo their number."""
 
     __slots__ = ("_items", "_next")
 
@@ -29,27 +26,27 @@ class Turns(Generic[Item]):
         self._next = start % len(items)
 
     def pick(self) -> Item:
-        """Return whose turn it is."""
+        """Return the next item."""
         items, number = self._items, self._next
         self._next = number + 1 if number + 1 < len(items) else 0
         return items[number]
 
 
 class RoundRobinPicker(Generic[CandidateT]):
-    """Picks the backends that were READY in turn."""
+    """Cycles through the READY backends."""
 
-    __slots__ = ("_turns",)
+    __slots__ = ("_cycle",)
 
-    def __init__(self, turns: Turns[CandidateT]) -> None:
-        self._turns = turns
+    def __init__(self, cycle: Cycle[CandidateT]) -> None:
+        self._cycle = cycle
 
     def pick(self, call: PickInfo) -> CandidateT | None:
-        """Return whose turn it is."""
-        return self._turns.pick()
+        """Return the next backend."""
+        return self._cycle.pick()
 
 
 class RoundRobinPolicy(Policy[CandidateT]):
-    """``round_robin``."""
+    """The ``round_robin`` policy."""
 
     name = "round_robin"
 
@@ -57,9 +54,8 @@ class RoundRobinPolicy(Policy[CandidateT]):
         self._random = random
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> RoundRobinPicker[CandidateT] | None:
-        """Begin anew with those that are READY."""
+        """Return a picker over the READY backends."""
         if not ready:
             return None
-        # By chance: a server comes back, and a thousand clients make their pickers in the same second. If all began
-        # with the first backend, it would get the next call of each.
-        return RoundRobinPicker(Turns(ready, self._random.randrange(len(ready))))
+        # Start at a random index, or clients that rebuild their pickers together would all hit the same backend.
+        return RoundRobinPicker(Cycle(ready, self._random.randrange(len(ready))))

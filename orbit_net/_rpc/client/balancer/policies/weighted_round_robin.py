@@ -1,4 +1,4 @@
-"""Weighted round robin: each as often as its weight, and as evenly spread as that allows (gRFC A58)."""
+"""The weighted round robin policy (gRFC A58)."""
 
 from __future__ import annotations
 
@@ -18,20 +18,19 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 
-class Shares(Generic[Item]):
-    """Earliest deadline first: an item of weight ``w`` is due every ``1 / w``; a pick takes the one that is due first.
+class EdfScheduler(Generic[Item]):
+    """An earliest-deadline-first scheduler: an item with positive weight ``w`` is due every ``1 / w``.
 
-    A pick costs O(log n). The first deadlines lie by chance within the item's own period, so that clients that made
-    their schedules together do not go around together. Weights are above 0.
+    A pick is O(log n). First deadlines are random within each item's period, so that clients do not synchronize.
     """
 
     __slots__ = ("_heap", "_items")
 
     def __init__(self, items: Sequence[Item], weights: Sequence[float], random: Random) -> None:
         self._items = items
-        # A period relative to the heaviest keeps deadlines small, whatever the unit of the weights.
-        most = max(weights)
-        periods = [most / weight for weight in weights]
+        # Scale periods to the largest weight, to keep deadlines small.
+        heaviest = max(weights)
+        periods = [heaviest / weight for weight in weights]
         self._heap = [(random.random() * period, number, period) for number, period in enumerate(periods)]
         heapify(self._heap)
 
@@ -44,10 +43,7 @@ class Shares(Generic[Item]):
 
 
 def usable(weights: Sequence[float]) -> list[float] | None:
-    """Return weights of which each is above 0, or None when they say nothing: gRFC A58, "Weight Calculation".
-
-    An item without a weight (0) gets the mean of the others; fewer than two weights are too few to compare.
-    """
+    """Replace missing (0) weights with the mean; None if fewer than two are known (gRFC A58)."""
     known = [weight for weight in weights if weight > 0]
     if len(known) < 2:
         return None
@@ -56,20 +52,20 @@ def usable(weights: Sequence[float]) -> list[float] | None:
 
 
 class WeightedPicker(Generic[CandidateT]):
-    """Picks by the shares of the moment, which its policy replaces when weights have changed."""
+    """Picks with a scheduler that the policy replaces when the weights change."""
 
-    __slots__ = ("shares",)
+    __slots__ = ("scheduler",)
 
-    def __init__(self, shares: Shares[CandidateT]) -> None:
-        self.shares = shares
+    def __init__(self, scheduler: EdfScheduler[CandidateT]) -> None:
+        self.scheduler = scheduler
 
     def pick(self, call: PickInfo) -> CandidateT | None:
         """Return the backend that is due."""
-        return self.shares.pick()
+        return self.scheduler.pick()
 
 
 class WeightedRoundRobinPolicy(Policy[CandidateT]):
-    """``weighted_round_robin``: weights of reports while there are two at least, else those of the resolver."""
+    """The ``weighted_round_robin`` policy. Uses reported weights if there are at least two, else the resolver's."""
 
     name = "weighted_round_robin"
 
@@ -81,25 +77,24 @@ class WeightedRoundRobinPolicy(Policy[CandidateT]):
         self._picker: WeightedPicker[CandidateT] | None = None
 
     def update_state(self, ready: Sequence[CandidateT], now: float) -> WeightedPicker[CandidateT] | None:
-        """Share the calls out among those that are READY."""
+        """Return a picker over the READY backends."""
         self._ready = ready
         self._weights = self._weigh(now)
-        self._picker = WeightedPicker(self._share()) if ready else None
+        self._picker = WeightedPicker(self._new_scheduler()) if ready else None
         return self._picker
 
     def tick(self, now: float) -> None:
-        """Weigh anew, as gRFC A58 has it every ``update_period``."""
+        """Recompute the weights. Called every ``update_period`` (gRFC A58)."""
         weights = self._weigh(now)
-        # New shares begin at chance deadlines. Servers that report the same again, period after period, would be picked
-        # by chance more than by turns if their shares were made anew each time.
+        # Keep the scheduler if nothing changed: each new one starts at random deadlines, which makes picks less even.
         if weights != self._weights and self._picker is not None:
             self._weights = weights
-            self._picker.shares = self._share()
+            self._picker.scheduler = self._new_scheduler()
 
     def _weigh(self, now: float) -> list[float]:
         settings = self._settings
         reported = [0.0 if one.reported is None else one.reported.now(now, settings) for one in self._ready]
         return usable(reported) or [one.endpoint.weight for one in self._ready]
 
-    def _share(self) -> Shares[CandidateT]:
-        return Shares(self._ready, self._weights, self._random)
+    def _new_scheduler(self) -> EdfScheduler[CandidateT]:
+        return EdfScheduler(self._ready, self._weights, self._random)

@@ -1,6 +1,6 @@
-"""XXH64, the hash of gRPC's rings: clients in all languages put the same key in the same place.
+"""XXH64, the non-cryptographic hash that gRPC's ring hash uses in every language.
 
-Source: the specification of xxHash (*xxhash_spec.md*), "XXH64 algorithm description". It is no hash against attackers.
+Source: *xxhash_spec.md*, "XXH64 algorithm description".
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def _merge(accumulator: int, value: int) -> int:
 
 
 def xxh64(data: bytes, seed: int = 0) -> int:
-    """Return the 64 bits of ``data``; short data costs some 3 µs, and long data 1 µs for 16 bytes."""
+    """Return the 64-bit hash of ``data``."""
     size, at = len(data), 0
     # Four accumulators, for 32 bytes at a time (specification, steps 1 to 3).
     # Most keys are shorter, and begin at step 4.
