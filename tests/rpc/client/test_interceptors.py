@@ -176,7 +176,7 @@ async def test_going_on_twice():
         await proceed(call)
 
     async with in_memory(interceptors=[twice]) as (server, channel, stub):
-        with pytest.raises(LocalProtocolError, match="went on twice"):
+        with pytest.raises(LocalProtocolError, match="more than once"):
             await stub.unary(b"")
         await assert_no_leaks(server, channel)
 

@@ -161,7 +161,7 @@ def test_rates():
     for number in range(1_000):
         rate.add(100 + number / 50)
     assert rate.per_second(120.0) == pytest.approx(50, rel=0.02)
-    assert len(rate._counts) <= 12
+    assert len(rate._window._buckets) <= 12
     assert rate.per_second(125.0) == pytest.approx(25, rel=0.1)
     assert rate.per_second(140.0) == 0
     rate.add(200.0)
