@@ -1,7 +1,7 @@
-"""What an error says beside its status and its text: messages that a program can read.
+"""Rich error details: machine-readable messages that accompany a status.
 
-They travel as one ``google.rpc.Status`` in the trailer ``grpc-status-details-bin``, as in every other gRPC. Here are
-those that everybody knows. A handler gives them, and its client reads them::
+They are sent as one ``google.rpc.Status`` in the ``grpc-status-details-bin`` trailer, as in other gRPC implementations.
+This module has the standard detail types. A handler sends them, and the client reads them::
 
     current_call().abort(Status.NOT_FOUND, "no such colour", details=[ErrorInfo(reason="COLOUR", domain="paint")])
 

@@ -1,46 +1,46 @@
-"""Every exception that orbit_net raises, in one tree.
+"""The exception hierarchy of orbit_net.
 
     OrbitError
-    ├─ ConfigurationError              a bad setting or address; raised before any I/O
+    ├─ ConfigurationError              an invalid setting or address; raised before any I/O
     ├─ NetworkError          retryable also a ConnectionError
     │  ├─ ConnectError                 no connection could be made
     │  ├─ ConnectionLost               an open connection ended
     │  └─ Unavailable                  an RpcError with the status UNAVAILABLE
     ├─ OrbitTimeout          retryable also a TimeoutError
     │  ├─ DeadlineExceeded             an RpcError with the status DEADLINE_EXCEEDED
-    │  └─ Overloaded                   an actor had no room for an invocation, which was not carried out
+    │  └─ Overloaded                   an actor had no capacity for an invocation, which did not run
     ├─ ClusterError
     │  ├─ NodeNotFound
     │  ├─ AddressableNotFound
     │  └─ LeaseExpired
-    ├─ InvocationFailed                the actor answered with an error
-    ├─ RpcError                        the outcome of a call; also a grpclib.GRPCError
+    ├─ InvocationFailed                the actor returned an error
+    ├─ RpcError                        a call's error status; also a grpclib.GRPCError
     │  ├─ Unavailable                  also a NetworkError
-    │  │  └─ Refused                   also a ConnectionRefusedError
+    │  │  └─ Refused                   alias ConnectionRefused; also a ConnectionRefusedError
     │  ├─ DeadlineExceeded             also an OrbitTimeout
     │  └─ CallReset                    also a grpclib.exceptions.StreamTerminatedError
     ├─ ProtocolError
-    │  ├─ LocalProtocolError           our caller broke a rule; the connection is unharmed
+    │  ├─ LocalProtocolError           the caller violated the protocol; the connection is unharmed
     │  │  └─ MetadataError            also a ValueError and a TypeError
-    │  └─ RemoteProtocolError          the peer broke a rule; the connection is ending
+    │  └─ RemoteProtocolError          the peer violated the protocol; the connection is closing
     ├─ CodecError
     │  ├─ EncodeError
     │  │  └─ MessageTypeError         not a message of the method's type; also a TypeError
     │  └─ DecodeError
     ├─ StorageError
-    │  └─ StorageDamaged               what the disk gives back is not what was written
+    │  └─ StorageDamaged               alias StorageCorrupted; stored data is corrupt or missing
     ├─ RaftError
     │  ├─ NotLeader
     │  ├─ OutcomeUnknown
     │  └─ ProposalDropped
     ├─ TransactionError
     │  ├─ TransactionAborted           nothing of the transaction takes effect
-    │  ├─ TransactionInDoubt           it may take effect or not: ask for its state later
-    │  └─ TransactionRefused           an order against the rules, refused with a reason
-    └─ InternalError                   a defect of orbit_net itself
+    │  ├─ TransactionInDoubt           it may or may not take effect: query its state later
+    │  └─ TransactionRefused           an invalid request, rejected with a reason
+    └─ InternalError                   a bug in orbit_net
 
-``retryable`` tells whether the same operation may succeed when it is tried again later. Exceptions of
-anyio, ssl and the operating system never leave this package: they are the ``__cause__`` of one of these.
+``retryable`` is true if the same operation may succeed later. Exceptions of anyio, ssl and the operating system never
+escape the package: they are the ``__cause__`` of one of these.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ __all__ = [
     "ConfigurationError",
     "ConnectError",
     "ConnectionLost",
+    "ConnectionRefused",
     "DeadlineExceeded",
     "DecodeError",
     "EncodeError",
@@ -88,6 +89,7 @@ __all__ = [
     "Refused",
     "RemoteProtocolError",
     "RpcError",
+    "StorageCorrupted",
     "StorageDamaged",
     "StorageError",
     "TransactionAborted",
@@ -109,14 +111,11 @@ def _blank(cls: type[Exception]) -> Exception:
 
 
 class OrbitError(Exception):
-    """The base of everything that orbit_net raises.
+    """The base class of all orbit_net exceptions.
 
-    ``str`` is fit for a terminal and a log, whatever a peer has said (:mod:`orbit_net._base.log.escape`); attributes
-    such as
-    :attr:`RpcError.message` have its words as they came.
-
-    Its static methods make the error of a kind, for code that raises errors of its own into the tree, a
-    :class:`~orbit_net.directory.NodeResolver` for one.
+    ``str(error)`` escapes control characters, so it is safe for logs and terminals. Attributes such as
+    :attr:`RpcError.message` hold the peer's text unchanged. The static methods are factories for code that raises these
+    errors itself, such as a :class:`~orbit_net.directory.NodeResolver`.
     """
 
     retryable: bool = False
@@ -158,14 +157,14 @@ class OrbitError(Exception):
 
 
 class ConfigurationError(OrbitError, ValueError):
-    """A setting or an address is not usable; nothing was opened. The text names the value and what is allowed."""
+    """A setting, argument or address is invalid. The message names the value and what is allowed."""
 
 
 class NetworkError(OrbitError, ConnectionError, StreamTerminatedError):
-    """The network failed, not the peer's application.
+    """A network failure, as opposed to an error from the peer's application.
 
-    It is a :class:`ConnectionError` and a :class:`grpclib.exceptions.StreamTerminatedError`, which is what code written
-    for sockets and for grpclib catches.
+    Also a :class:`ConnectionError` and a :class:`grpclib.exceptions.StreamTerminatedError`, so code written for sockets
+    or grpclib catches it.
     """
 
     retryable = True
@@ -176,21 +175,21 @@ class ConnectError(NetworkError):
 
 
 class ConnectionLost(NetworkError):
-    """An open connection ended while something depended on it."""
+    """An open connection ended while it was in use."""
 
 
 class OrbitTimeout(OrbitError, TimeoutError):
-    """An operation did not end within its time."""
+    """An operation timed out."""
 
     retryable = True
 
 
 class Overloaded(OrbitTimeout):
-    """There was no room for an invocation while there was time for it; it was not carried out."""
+    """An invocation timed out waiting for capacity, and did not run."""
 
 
 class ClusterError(OrbitError):
-    """The cluster's membership or directory has no answer."""
+    """A cluster membership or directory operation failed."""
 
 
 class NodeNotFound(ClusterError):
@@ -202,11 +201,11 @@ class AddressableNotFound(ClusterError):
 
 
 class LeaseExpired(ClusterError):
-    """The lease that an operation stood on has run out."""
+    """The lease that an operation depended on has expired."""
 
 
 class InvocationFailed(OrbitError):
-    """The actor answered an invocation with an error; it was reached and did not succeed."""
+    """An invocation reached its actor, which returned an error."""
 
     def __init__(self, reason: str, *, actor_type: str = "", method: str = "", platform: str = "") -> None:
         where = f"{actor_type}.{method}: " if method else ""
@@ -218,19 +217,18 @@ class InvocationFailed(OrbitError):
 
 
 class RpcError(GRPCError, OrbitError):
-    """A call ended with a status other than OK.
+    """A call ended with a status other than OK. The channel remains usable.
 
-    It is a :class:`grpclib.GRPCError`, so code written for grpclib catches it. ``status``, ``message`` and ``details``
-    are what the peer sent, or what this library concluded (see the status mapping in :mod:`orbit_net.status`);
-    ``trailing_metadata`` is empty when none arrived. It is ``retryable`` with a status that invites another try:
-    UNAVAILABLE, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED. The call is over when it is raised; the channel lives on.
+    Also a :class:`grpclib.GRPCError`. Like :class:`OSError`, the constructor picks a subclass: :class:`Unavailable`
+    (also a :class:`NetworkError`) or :class:`DeadlineExceeded` (also an :class:`OrbitTimeout`). ``retryable`` is true
+    for these two statuses and RESOURCE_EXHAUSTED.
 
-    ``details`` are bytes, or what the channel's status details codec made of them; ``unpack`` returns the messages in
-    them, see :attr:`rich_details`.
-
-    As :class:`OSError` does by its number, it makes the class that belongs to its status: :class:`Unavailable`, which
-    is a :class:`NetworkError` too, or :class:`DeadlineExceeded`, which is an :class:`OrbitTimeout` too. So one clause
-    catches an unreachable node wherever that was noticed: in a call, or before one could begin.
+    Args:
+        status: The peer's status, or one derived locally (see :mod:`orbit_net.status`).
+        message: The status message.
+        details: Bytes, or the result of the channel's status details codec.
+        trailing_metadata: The custom trailers; empty if none arrived.
+        unpack: Decodes ``details`` for :attr:`rich_details`.
     """
 
     def __new__(cls, status: Status, *_args: Any, **_options: Any) -> Self:  # noqa: D102 - as __init__
@@ -247,7 +245,7 @@ class RpcError(GRPCError, OrbitError):
         unpack: Callable[[RpcError], Sequence[Any]] | None = None,
     ) -> None:
         super().__init__(status, message, details)
-        self.args = (status, message, details)  # which OSError's part of a DeadlineExceeded would not keep
+        self.args = (status, message, details)  # OSError, a base of some subclasses, would not keep them
         self.retryable = status in _RETRYABLE
         self._unpack = unpack
         self._rich: Sequence[Any] | None = None
@@ -255,9 +253,9 @@ class RpcError(GRPCError, OrbitError):
 
     @property
     def rich_details(self) -> Sequence[Any]:
-        """The messages in the details (:mod:`orbit_net.details`), read when first asked for.
+        """The detail messages (:mod:`orbit_net.details`), decoded on first access.
 
-        Empty where there are none, or none that can be read; a message of an unknown type is an ``Any``.
+        Empty if there are none or they are malformed. A message of an unknown type is an ``Any``.
         """
         if self._rich is None:
             if isinstance(self.details, (list, tuple)):
@@ -283,19 +281,19 @@ class RpcError(GRPCError, OrbitError):
 
 
 class Unavailable(RpcError, NetworkError):
-    """A call ended with UNAVAILABLE: no server answered it, or one that was reached says that it cannot now."""
+    """A call ended with UNAVAILABLE: no server was reached, or the server is temporarily unable to handle it."""
 
 
 class Refused(Unavailable, ConnectionRefusedError):
-    """Nobody listens at the address of the server."""
+    """The server's address refused the connection (ECONNREFUSED). Also named ``ConnectionRefused``."""
 
 
 class DeadlineExceeded(RpcError, OrbitTimeout):
-    """A call's time was up; whether the server carried it out is not known."""
+    """A call's deadline expired. The server may or may not have executed it."""
 
 
 class CallReset(RpcError, StreamTerminatedError):
-    """The peer has ended a call without a status (RST_STREAM), for a reason other than being UNAVAILABLE."""
+    """The peer reset a call (RST_STREAM) without a status, with a code that does not map to UNAVAILABLE."""
 
 
 _BY_STATUS: Mapping[Status, type[RpcError]] = {
@@ -305,19 +303,19 @@ _BY_STATUS: Mapping[Status, type[RpcError]] = {
 
 
 class ProtocolError(OrbitError):
-    """A rule of HTTP/2 or of gRPC was broken."""
+    """The HTTP/2 or gRPC protocol was violated."""
 
 
 class LocalProtocolError(ProtocolError, GrpclibProtocolError):
-    """Our own side asked for something that the protocol does not allow now; nothing was sent."""
+    """The caller attempted something that the protocol does not allow in this state. Nothing was sent."""
 
 
 class MetadataError(LocalProtocolError, ValueError, TypeError):
-    """A pair of metadata cannot be sent: its key or its value is not what HTTP/2 and gRPC take."""
+    """A metadata key or value is not valid in gRPC."""
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer broke the protocol; ``error_code`` is what the GOAWAY to it carries."""
+    """The peer violated the protocol. ``error_code`` is sent to it in the GOAWAY."""
 
     def __init__(self, message: str, error_code: ErrorCodes = ErrorCodes.PROTOCOL_ERROR) -> None:
         super().__init__(message)
@@ -325,17 +323,17 @@ class RemoteProtocolError(ProtocolError):
 
 
 class CodecError(OrbitError):
-    """A message could not be turned into bytes or back."""
+    """A message could not be encoded or decoded."""
 
 
 class EncodeError(CodecError):
-    """The message has a value that its type cannot carry."""
+    """A message has a value that its field type cannot represent."""
 
 
 class MessageTypeError(EncodeError, TypeError):
-    """A message is not of the type that its method takes or, with ``answer``, answers with.
+    """A message does not have the method's request type or, with ``answer``, its response type.
 
-    ``expected`` and ``given`` are the names of the types.
+    ``expected`` and ``given`` are the type names.
     """
 
     def __init__(self, expected: str, given: str, *, answer: bool = False) -> None:
@@ -349,22 +347,23 @@ class DecodeError(CodecError):
 
 
 class StorageError(OrbitError):
-    """Durable storage failed; what was not acknowledged may be lost, nothing acknowledged is."""
+    """Durable storage failed. Unacknowledged writes may be lost; acknowledged ones are not."""
 
 
 class StorageDamaged(StorageError):
-    """What the disk gives back is not all that was written: nothing of it is used. The text says where, and what to do.
+    """Stored data is corrupt or incomplete, and none of it is used. Also named ``StorageCorrupted``.
 
-    Files were changed, removed, or replaced by older ones; a crash does none of that.
+    Files were modified, removed or replaced by older ones; a crash does not cause this. The message gives the location
+    and the remedy.
     """
 
 
 class RaftError(OrbitError):
-    """The consensus layer could not do what was asked."""
+    """A Raft operation failed."""
 
 
 class NotLeader(RaftError):
-    """This node does not lead; ``leader`` names the node that does, if it is known."""
+    """This node is not the Raft leader. ``leader`` names the leader, if it is known."""
 
     def __init__(self, leader: str | None = None) -> None:
         super().__init__(f"the leader is {leader}" if leader else "no leader is known")
@@ -372,21 +371,21 @@ class NotLeader(RaftError):
 
 
 class ProposalDropped(RaftError):
-    """The proposal was not accepted; it is certain not to be committed."""
+    """A Raft proposal was not accepted, and will never be committed."""
 
 
 class OutcomeUnknown(RaftError):
-    """The proposal was appended, and may be committed or not: ask the state machine."""
+    """A Raft proposal was appended, but may or may not be committed. Query the state machine."""
 
 
 class TransactionError(OrbitError):
-    """A distributed transaction did not go as it was asked to."""
+    """A distributed transaction failed."""
 
 
 class TransactionAborted(TransactionError):
-    """The transaction is undone everywhere, or will be: nothing of it takes effect. The text says why.
+    """The transaction was aborted, and none of it takes effect. The message gives the reason.
 
-    It is ``retryable`` when other transactions were in its way, or a participant was unreachable.
+    ``retryable`` is true after a conflict with other transactions, or if a participant was unreachable.
     """
 
     def __init__(self, *args: object, retryable: bool = False) -> None:
@@ -395,15 +394,19 @@ class TransactionAborted(TransactionError):
 
 
 class TransactionInDoubt(TransactionError):
-    """This node cannot tell how the transaction ends: its decision log failed, or it stopped meanwhile.
+    """The transaction's outcome is unknown to this node: its decision log failed, or the node stopped.
 
-    The log knows: the coordinator carries out what is in it when it starts again.
+    The coordinator completes the transaction from its log when it restarts.
     """
 
 
 class TransactionRefused(TransactionError):
-    """An order that cannot be: to an unknown or ended transaction, beyond a limit, or against what was decided."""
+    """A transaction request was rejected: unknown or finished transaction, exceeded limit or conflicting decision."""
 
 
 class InternalError(OrbitError):
-    """An invariant of orbit_net itself is broken: please report it."""
+    """An internal invariant of orbit_net was violated. Please report this bug."""
+
+
+ConnectionRefused = Refused
+StorageCorrupted = StorageDamaged

@@ -1,9 +1,8 @@
-"""Channels, servers and nodes that open and close with a web application. No framework is imported for it.
+"""Adapters that open and close channels, servers and nodes with a web application. No framework is imported.
 
-Each function takes what :class:`Openable` describes, a channel say, or a function that makes one: an
-application that starts more than once, as it does under a test client, needs a new one each time. They are opened in
-the order given, and closed in the reverse one. When the application shuts down normally, servers and nodes are drained
-before they are closed.
+Each function takes :class:`Openable` resources, or factories for them. Use a factory if the application starts more
+than once, as under a test client. Resources open in the given order and close in reverse. On a normal shutdown, servers
+and nodes are drained first.
 """
 
 from orbit_net._rpc.lifespan import cleanup_ctx, lifespan, with_lifespan

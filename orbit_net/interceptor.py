@@ -1,25 +1,21 @@
-"""Interceptors: functions around calls, of one shape on both sides and for all four kinds of call.
+"""The interceptor interface, which is the same for clients, servers and all four call types.
 
     async def interceptor(call, next):
-        ...                 # look at the call, change it, or refuse it by raising
-        await next(call)    # exactly once; what the rest of the chain raises comes out here
+        ...                 # inspect or modify the call, or raise to reject it
+        await next(call)    # exactly once; raises what the rest of the chain raises
         ...
 
-They are given to :class:`~orbit_net.client.Channel` and :class:`~orbit_net.server.Server` in a list, the first one
-outermost, and are put together once, by :func:`compose`.
+:class:`~orbit_net.client.Channel` and :class:`~orbit_net.server.Server` take a list of them, the first one outermost.
 
-On a server, ``next`` runs the handler: it returns when the handler has returned, and raises what the handler raised;
-``call`` is the :class:`~orbit_net.server.ServerStream`. A :class:`grpclib.GRPCError` that leaves the chain becomes the
-status of the call.
+On a server, ``call`` is the :class:`~orbit_net.server.ServerStream` and ``next`` runs the whole handler. A
+:class:`grpclib.GRPCError` that escapes the chain becomes the call's status.
 
-On a client, ``next`` *opens* the call: it returns when the request headers are queued, and raises when there is no
-connection; ``call`` is an :class:`~orbit_net.client.OutgoingCall`. The chain runs inside the one operation of the user
-that opens the call, and is over before that returns. It does not surround the rest of the call, because the rest
-happens in further operations of the user, between which no cancel scope may be held (PEP 789).
+On a client, ``call`` is an :class:`~orbit_net.client.OutgoingCall` and ``next`` only *opens* it: it returns when the
+request headers are queued, and raises if there is no connection. The chain cannot wrap the rest of the call, because no
+cancel scope may be held between the user's operations on it (PEP 789).
 
-What happens inside ``next``, or after it, is seen by hooks of the call, which cost nothing where there are none:
-``on_send`` and ``on_receive`` see each message and may replace it, ``on_end`` is told the status, once. Messages that
-are sent pass the hooks in the order of registration, received ones and the end in reverse: the first is outermost.
+Hooks observe the rest: ``on_send`` and ``on_receive`` see each message and may replace it, and ``on_end`` gets the
+status, once. Sent messages pass the hooks in registration order; received messages and the status in reverse.
 """
 
 from orbit_net._rpc.interceptor import Call, Hooked, Hooks, Interceptor, compose

@@ -1,4 +1,4 @@
-"""Sockets and tasks: the only package that waits for the network."""
+"""The transport layer: addresses, sockets, TLS and HTTP/2 connections."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""Observing: what happens in the library, told as events to whoever wants to know (docs/observability.md)."""
+"""Observer events: subscribe to calls, connections, actors, transactions and Raft with :func:`observe`."""
 
 from __future__ import annotations
 
@@ -28,13 +28,16 @@ if TYPE_CHECKING:
     )
     from orbit_net._base.observe.connections import (
         BreakerMoved,
+        BreakerStateChanged,
         ConnectionDrained,
         ConnectionLost,
         ConnectionOpened,
         ConnectionRefused,
         OutlierEjected,
+        OutlierEjectionSkipped,
         OutlierReturned,
         OutlierSpared,
+        OutlierUnejected,
         PoolConnectionClosed,
         PoolConnectionOpened,
         PoolConnectionReused,
@@ -42,8 +45,15 @@ if TYPE_CHECKING:
         SubchannelChanged,
         WeightsUpdated,
     )
-    from orbit_net._base.observe.directory import NodeChanged, OwnerChanged, SearchEnded, SearchStarted
-    from orbit_net._base.observe.event import Occurrence
+    from orbit_net._base.observe.directory import (
+        LookupEnded,
+        LookupStarted,
+        NodeChanged,
+        OwnerChanged,
+        SearchEnded,
+        SearchStarted,
+    )
+    from orbit_net._base.observe.event import Event, Occurrence
     from orbit_net._base.observe.observation import Observation, Observer, observe
     from orbit_net._base.observe.raft import (
         ApplyLag,
@@ -82,13 +92,16 @@ else:
             ],
             "orbit_net._base.observe.connections": [
                 "BreakerMoved",
+                "BreakerStateChanged",
                 "ConnectionDrained",
                 "ConnectionLost",
                 "ConnectionOpened",
                 "ConnectionRefused",
                 "OutlierEjected",
+                "OutlierEjectionSkipped",
                 "OutlierReturned",
                 "OutlierSpared",
+                "OutlierUnejected",
                 "PoolConnectionClosed",
                 "PoolConnectionOpened",
                 "PoolConnectionReused",
@@ -96,9 +109,16 @@ else:
                 "SubchannelChanged",
                 "WeightsUpdated",
             ],
-            "orbit_net._base.observe.directory": ["NodeChanged", "OwnerChanged", "SearchEnded", "SearchStarted"],
+            "orbit_net._base.observe.directory": [
+                "LookupEnded",
+                "LookupStarted",
+                "NodeChanged",
+                "OwnerChanged",
+                "SearchEnded",
+                "SearchStarted",
+            ],
             "orbit_net._base.observe.observation": ["Observation", "Observer", "observe"],
-            "orbit_net._base.observe.event": ["Occurrence"],
+            "orbit_net._base.observe.event": ["Event", "Occurrence"],
             "orbit_net._base.observe.raft": [
                 "ApplyLag",
                 "EntryPhase",
@@ -120,6 +140,7 @@ __all__ = [
     "AttemptEnded",
     "AttemptStarted",
     "BreakerMoved",
+    "BreakerStateChanged",
     "CallEnded",
     "CallStarted",
     "ConnectionDrained",
@@ -127,11 +148,14 @@ __all__ = [
     "ConnectionOpened",
     "ConnectionRefused",
     "EntryPhase",
+    "Event",
     "InvocationEnded",
     "InvocationRefused",
     "InvocationRerouted",
     "InvocationRetried",
     "InvocationStarted",
+    "LookupEnded",
+    "LookupStarted",
     "MessageReceived",
     "MessageSent",
     "NodeChanged",
@@ -139,8 +163,10 @@ __all__ = [
     "Observer",
     "Occurrence",
     "OutlierEjected",
+    "OutlierEjectionSkipped",
     "OutlierReturned",
     "OutlierSpared",
+    "OutlierUnejected",
     "OwnerChanged",
     "PickDelayed",
     "PoolConnectionClosed",

@@ -1,4 +1,4 @@
-"""Status values and the tables that map foreign codes to them: data only.
+"""gRPC status codes, and their mapping from HTTP statuses and HTTP/2 error codes.
 
 Sources: the public gRPC documents *statuscodes*, *http-grpc-status-mapping* and *PROTOCOL-HTTP2* (section "Errors").
 """
@@ -31,7 +31,7 @@ __all__ = [
 STATUS_BY_NUMBER: Mapping[int, Status] = ReadOnlyDict({status.value: status for status in Status})
 
 STATUS_BY_TEXT: Mapping[bytes, Status] = ReadOnlyDict({b"%d" % status.value: status for status in Status})
-"""``grpc-status`` as it stands on the wire: an integer without leading zeros."""
+"""Statuses by the wire form of ``grpc-status``: a decimal integer without leading zeros."""
 
 _HTTP: Mapping[bytes, Status] = ReadOnlyDict(
     {
@@ -75,10 +75,10 @@ def status_from_reset(error_code: int) -> Status:
 
 
 def status_of(value: Any) -> Status | None:
-    """Return the status that ``value`` names, None where it names none: for what users and their libraries supply.
+    """Convert a user-supplied value to a status, or return None.
 
-    A number from 0 to 16 does, and so does a member of any enum with such a value (grpcio's is a pair that begins with
-    it), or with the name of a status. A bool, a text and everything else names none.
+    Accepts an int from 0 to 16, and a member of any enum with such a value (for grpcio's, a tuple that starts with it)
+    or with the name of a status. Bools and strings are not accepted.
     """
     if isinstance(value, Status):
         return value
@@ -95,9 +95,9 @@ def status_of(value: Any) -> Status | None:
 
 
 def status_in(error: GRPCError) -> tuple[Status, str | None, Any] | None:
-    """Return status, text and details of an error that a user's code has raised; None without a status, or a text.
+    """Return the status, message and details of a user's GRPCError, or None if status or message is invalid.
 
-    Such an error may be of a class of the user's that does not call GRPCError's own constructor, and lack any of them.
+    A subclass that does not call GRPCError's constructor may lack any of these attributes.
     """
     status, text = status_of(getattr(error, "status", None)), getattr(error, "message", None)
     if status is None or not isinstance(text, str | None):

@@ -1,4 +1,4 @@
-"""Calls for code that blocks: scripts, Django views, notebooks; from any thread, over one event loop."""
+"""The blocking API, for scripts, Django views and notebooks. Thread-safe; runs on one background event loop."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""The public names of a package that most programs do not use: their modules are loaded when somebody asks for them."""
+"""Lazy exports (PEP 562): the module that defines a public name is imported on first access."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ if TYPE_CHECKING:
 def lazy_exports(
     package: str, modules: Mapping[str, Iterable[str]]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
-    """Return ``__getattr__`` and ``__dir__`` of a package (PEP 562) whose ``modules`` have the names given for each.
+    """Return a package's ``__getattr__`` and ``__dir__``, given the names that each of ``modules`` exports.
 
-    Type checkers and readers find the same names in a block of imports for types, and must not see this::
+    Type checkers need the same names as ordinary imports, and must not see this call::
 
         if TYPE_CHECKING:
             from greeter.colours import Blue
         else:
             __getattr__, __dir__ = lazy_exports(__name__, {"greeter.colours": ["Blue"]})
     """
-    places = {name: module for module, names in modules.items() for name in names}
+    sources = {name: module for module, names in modules.items() for name in names}
     namespace = vars(sys.modules[package])
 
     def find(name: str) -> Any:
-        if name not in places:
+        if name not in sources:
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name, obj=sys.modules[package])
-        value = namespace[name] = getattr(import_module(places[name]), name)
+        value = namespace[name] = getattr(import_module(sources[name]), name)
         return value
 
     def names() -> list[str]:
-        return sorted({*namespace, *places})
+        return sorted({*namespace, *sources})
 
     return find, names

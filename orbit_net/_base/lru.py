@@ -1,4 +1,4 @@
-"""What was noted last of much more: memory that others could fill stays as large as it may be."""
+"""A size-bounded dict with LRU eviction, for keys that peers control."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ Value = TypeVar("Value")
 
 
 class BoundedDict(OrderedDict[Key, Value]):
-    """A dictionary of the ``most`` keys that were set last; with one more, the oldest is forgotten."""
+    """A dict of at most ``max_size`` keys that evicts the least recently written. Reads do not refresh a key."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_size: int) -> None:
         super().__init__()
-        self._most = most
+        self._max_size = max_size
 
     def __setitem__(self, key: Key, value: Value) -> None:
         super().__setitem__(key, value)
         self.move_to_end(key)
-        if len(self) > self._most:
+        if len(self) > self._max_size:
             self.popitem(last=False)

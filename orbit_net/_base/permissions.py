@@ -1,4 +1,4 @@
-"""Files that are for their owner alone, and the warning about those that others may read."""
+"""File modes for private data, and a warning about files that other users can access."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ FILE: Final = 0o600
 
 
 def warn_of_readers(path: str | os.PathLike[str], what: str, log: logging.Logger) -> None:
-    """Log a warning if others than its owner may read a file or a directory, once for each path and mode.
+    """Log a warning, once per path and mode, if users other than the owner can access a file or directory.
 
-    A group may where root is the owner: then it was chosen for that, and is how a key is given to services (PostgreSQL
-    has the same rule). What is not there draws no warning.
+    Group access is allowed if root is the owner, which is how keys are shared with services (PostgreSQL has the same
+    rule). A missing path is ignored.
     """
     try:
         status = os.stat(path)
@@ -30,7 +30,7 @@ def warn_of_readers(path: str | os.PathLike[str], what: str, log: logging.Logger
         _warn(log, what, os.fspath(path), stat.S_IMODE(status.st_mode), stat.S_ISDIR(status.st_mode))
 
 
-@lru_cache(maxsize=1_024)  # a hundred channels with one key are one fault
+@lru_cache(maxsize=1_024)  # warn once, even if many channels use the file
 def _warn(log: logging.Logger, what: str, path: str, mode: int, directory: bool) -> None:
     allowed = DIRECTORY if directory else FILE
-    log.warning("%s %s is open to others (mode %03o): give it mode %03o", what, path, mode, allowed)
+    log.warning("%s %s is accessible to other users (mode %03o): change its mode to %03o", what, path, mode, allowed)

@@ -1,7 +1,7 @@
-"""JSON from others and for others: what every reader of JSON takes, and nothing that only Python does.
+"""Strict JSON: no NaN or infinities (RFC 8259 §6), and a fixed nesting limit.
 
-Python has NaN and infinities, which RFC 8259 §6 has not. And how deep it can read depends on its version and on who
-calls: nodes that apply the same commands would disagree, and what one node has read another one could not.
+Python's own depth limit depends on its version and on the call stack, so nodes that apply the same command could
+disagree on whether it is valid.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 DEPTH: Final = 127
-"""Arrays and objects within each other at most: as many as Orbit-RS reads, whose serde_json has the same limit."""
+"""The maximum nesting of arrays and objects. Orbit-RS's serde_json has the same limit."""
 
-TOO_DEEP: Final = f"arrays and objects are more than {DEPTH} deep in each other"
+TOO_DEEP: Final = f"arrays and objects are nested more than {DEPTH} levels deep"
 _SPACE: Final = " \t\n\r"
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
@@ -38,49 +38,49 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
 
 
 def _scanned(text: str, decoder: Any) -> Any:
-    # The decoder passes over white space by two regular expressions, which takes as long as a short text itself.
+    # decode() skips whitespace with two regular expressions, which takes as long as parsing a short text.
     try:
         value, end = decoder.scan_once(text, 0)
-    except StopIteration:  # it begins with white space, or with nothing that is a value
+    except StopIteration:  # leading whitespace, or invalid
         return decoder.decode(text)
     return value if end == len(text) or not text[end:].strip(_SPACE) else decoder.decode(text)
 
 
 def write_json(value: Any) -> str:
-    """Return compact text. Raises :class:`TypeError` or :class:`ValueError` for a value that JSON has no form for."""
+    """Return compact JSON. Raises :class:`TypeError` or :class:`ValueError` if JSON cannot represent the value."""
     try:
         text = "".join(_encode(value, 0))
-    except RecursionError:  # so ends what contains itself, too
+    except RecursionError:  # also for circular references
         raise ValueError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
     return text
 
 
-def _refuse(name: str) -> None:
-    raise ValueError(f"{name} is no number of JSON")
+def _reject_constant(name: str) -> None:
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def _finite(text: str) -> float:
     number = float(text)
-    if not isfinite(number):  # 1e999 is good JSON, and an infinity to whoever reads it
-        raise ValueError(f"{text[:20]} is beyond what a number can be")
+    if not isfinite(number):  # 1e999 is valid syntax, but parses as infinity
+        raise ValueError(f"the number {text[:20]} is out of range")
     return number
 
 
-_DECODER: Final[Any] = json.JSONDecoder(parse_constant=_refuse, parse_float=_finite)
+_DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)
 _LENIENT: Final[Any] = json.JSONDecoder()
 
 
 def _encoder() -> Callable[[Any, int], Iterable[str]]:
-    """Return the function that the standard library makes anew for each text, which takes longer than a short one."""
+    """Return a reusable C encoder. The standard library creates one per call, which dominates for short texts."""
     usual = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False)
     try:
         make: Any = json.encoder.c_make_encoder  # type: ignore[attr-defined]
         made: Callable[[Any, int], Iterable[str]] = make(
             None, usual.default, json.encoder.encode_basestring_ascii, None, ":", ",", False, False, False
         )
-    except (AttributeError, TypeError):  # PyPy has none, and it is nobody's promise
+    except (AttributeError, TypeError):  # undocumented, and missing on PyPy
         return lambda value, _: usual.encode(value)
     return made
 
@@ -90,7 +90,7 @@ _encode: Final = _encoder()
 
 
 def _check_depth(text: str, value: Any) -> None:
-    # Most texts have not even so many brackets, and counting them costs next to nothing.
+    # Fast path: most texts have fewer brackets than the limit.
     if text.count("[") + text.count("{") <= DEPTH:
         return
     level = [value]

@@ -1,9 +1,8 @@
-"""What users give, checked where they give it; the text of an error says what was given and what is allowed.
+"""Validation of arguments and settings. Each error names the given value and what is allowed.
 
-Seconds are a number or a :class:`~datetime.timedelta` everywhere. Settings keep them as a float, and a time that makes
-no sense (not a number, infinite where that is not allowed, True, text) raises :class:`ConfigurationError`. The timeout
-of a call may be anything that can be compared with the clock: zero and less are a deadline that has passed, infinity is
-none.
+Durations are numbers of seconds or :class:`~datetime.timedelta`, and settings store them as floats. NaN, bools, strings
+and disallowed infinities raise :class:`ConfigurationError`. A call's timeout may also be zero or negative (already
+expired) or infinite (no deadline).
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ if TYPE_CHECKING:
 Kind = TypeVar("Kind")
 
 Timeout: TypeAlias = float | timedelta | None
-"""The argument of a call that may take so long: seconds or a timedelta, or None for what holds without it."""
+"""A timeout argument: seconds, a timedelta, or None for the default."""
 
-_HUMAN: Final = "as a number or a timedelta"
+_DURATION_FORMS: Final = "as a number or a timedelta"
 _LONGEST: Final = 100
-"""Characters that are shown of a value that is refused."""
+"""Characters of an invalid value that an error shows."""
 
 if TYPE_CHECKING:
 
@@ -90,29 +89,28 @@ else:
 
 
 def shown(value: object, longest: int = 500) -> str:
-    """Return the repr of what a user has given or raised, printable, cut at ``longest`` characters. Never raises.
+    """Return a sanitized ``repr`` of a user's value or exception, truncated to ``longest`` characters.
 
-    A ``__repr__`` may. While an exception is being contained that would be the next one, which nobody contains: a
-    resolver whose error makes its text of an attribute that it has not got would end the whole channel.
+    Never raises: it is used in error handlers, where a failing ``__repr__`` would take down a whole channel.
     """
     try:
         text = without_keys(repr(value))
-    except Exception:  # noqa: BLE001 - an int of 5,000 digits is enough for that
+    except Exception:  # noqa: BLE001 - even an int of 5,000 digits raises
         return f"<{type(value).__name__} that cannot be printed>"
     return printable(text if len(text) <= longest else f"{text[:longest]}…")
 
 
 def invalid_argument(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
-    """Return the error of a value that is not allowed; of a ``secret`` one it names only the type."""
+    """Return the error for an invalid argument. For a ``secret`` it shows only the type."""
     text = f"of type {type(value).__name__}" if secret else shown(value, _LONGEST)
     return ConfigurationError(f"{name} is {text}; it must be {allowed}")
 
 
 def _as_float(value: Any) -> float:
-    """Return the seconds, or the number, that a value stands for; not-a-number for what stands for none."""
+    """Convert a number or timedelta to a float, and anything else to NaN."""
     if isinstance(value, timedelta):
         return value.total_seconds()
-    # True is a number to Python, and a mistake in any of these places.
+    # bool is a subclass of int, but never a valid value here.
     if not isinstance(value, bool) and isinstance(value, Real):
         try:
             return float(value)
@@ -122,41 +120,46 @@ def _as_float(value: Any) -> float:
 
 
 def duration(name: str, value: Any, *, zero: bool = False, endless: bool = False, optional: bool = False) -> float:
-    """Return the seconds of a setting: above 0, with ``zero`` at least 0, and with ``endless`` perhaps infinite.
+    """Validate a duration setting and return it in seconds.
 
-    ``optional`` only adds to the text of the error that None is allowed.
+    Args:
+        name: The setting's name, for the error.
+        value: A positive number of seconds, or a timedelta.
+        zero: Also allow 0.
+        endless: Also allow infinity.
+        optional: Mention in the error that None is allowed. The caller handles None.
     """
     given = _as_float(value)
     if (given >= 0 if zero else given > 0) and (endless or given < math.inf):
         return given
-    allowed = f"{'at least' if zero else 'above'} 0 seconds, {_HUMAN}"
+    allowed = f"{'at least' if zero else 'above'} 0 seconds, {_DURATION_FORMS}"
     raise invalid_argument(name, value, f"{allowed}{', or None' if optional else ''}")
 
 
 def settle(settings: Any, *names: str, zero: bool = False, endless: bool = False, optional: bool = False) -> None:
-    """Check fields of frozen settings that are seconds, as :func:`duration` does, and keep them as floats."""
+    """Validate duration fields of a frozen dataclass with :func:`duration`, and store them as floats."""
     for name in names:
         value = getattr(settings, name)
         if (value is None and optional) or (type(value) is float and 0 < value < math.inf):
-            continue  # as it should be, which messages that have a time nearly always are
+            continue  # fast path
         text = f"{type(settings).__name__}.{name}"
         checked = duration(text, value, zero=zero, endless=endless, optional=optional)
         object.__setattr__(settings, name, checked)
 
 
 def timeout_of(value: Any, name: str = "timeout") -> float:
-    """Return the timeout of a call in seconds: any number, for zero and less only mean that it is too late.
+    """Validate a call's timeout and return it in seconds. Zero or less means that it has expired.
 
-    A caller for whom time counts asks only about what is not a float, or is not equal to itself.
+    Hot paths call this only for NaN and for values that are not floats.
     """
     given = _as_float(value)
     if math.isnan(given):
-        raise invalid_argument(name, value, f"seconds, {_HUMAN}")
+        raise invalid_argument(name, value, f"seconds, {_DURATION_FORMS}")
     return given
 
 
 def remaining(deadline: Any) -> float:
-    """Return the seconds up to a deadline of grpclib; it may have passed."""
+    """Return the seconds until a grpclib deadline, or 0 if it has expired."""
     if not isinstance(deadline, Deadline):
         raise invalid_argument(
             "deadline", deadline, "a grpclib.metadata.Deadline, such as Deadline.from_timeout(seconds)"
@@ -182,7 +185,7 @@ def wholes(settings: Any, *names: str, least: int = 1) -> None:
 
 def number(name: str, value: Any, least: float, most: float = math.inf, *, above: bool = False) -> None:
     """Check that a value is a finite number of at least ``least``, or above it, and at most ``most``."""
-    # A time is refused here: these are counts, factors and shares.
+    # Reject a timedelta: these are counts, factors and ratios.
     given = math.nan if isinstance(value, timedelta) else _as_float(value)
     if (least < given if above else least <= given) and given <= most and given < math.inf:
         return
@@ -203,7 +206,7 @@ def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) 
 def capable(name: str, value: Any, methods: Iterable[str]) -> None:
     """Check that a value is None, or an object with these methods."""
     lacking = [] if value is None else [method for method in methods if not callable(getattr(value, method, None))]
-    # A class has the methods too, but lacks the object that they need.
+    # A class has the methods too, but unbound.
     if lacking or isinstance(value, type):
         raise invalid_argument(
             name, value, f"an object with {' and '.join(f'{method}()' for method in methods)}, or None"

@@ -1,4 +1,4 @@
-"""What a call inherits from the handler that makes it, and what is around each step of a coroutine."""
+"""Deadline propagation from a handler to the calls it makes, and hooks around each step of a coroutine."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_dead
 
 @contextmanager
 def detached() -> Iterator[None]:
-    """Make calls in this block without the deadline of the call being handled.
+    """Make the calls in this block without inheriting the handler's deadline.
 
-    For work that must go on after the answer, such as an audit record. Cancellation is inherited by being in the same
-    task: start a task of your own outside the handler for what must survive it.
+    Use it for work that may outlast the deadline, such as writing an audit record. The block is still cancelled with
+    the handler; work that must survive that needs a task outside the handler.
     """
     token = inherited_deadline.set(None)
     try:
@@ -37,12 +37,10 @@ def in_steps(
     end: Callable[[], None],
     run: Callable[[Any, Any], Any] = operator.call,
 ) -> Generator[Any, Any, None]:
-    """Await ``work``, with ``begin()`` before each step and ``end()`` after it: up to where it waits, or ends.
+    """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next).
 
-    ``run(step, argument)`` takes a step, in another context for instance. Nothing else has a turn between the two.
-
-    What goes into the work is in no local when an exception leaves it: such an exception, or what trio sends in place
-    of one, would hold this frame and be held by it, with all that the work has in its frames, until a full collection.
+    ``run(step, argument)`` executes a step, for example in another context. ``argument`` is cleared before an exception
+    propagates, or the exception and this frame would form a reference cycle.
     """
     step: Any = work.send
     argument: Any = None
@@ -58,5 +56,5 @@ def in_steps(
         try:
             argument = yield awaited
             step = work.send
-        except BaseException as error:  # noqa: BLE001 - cancellation included: it belongs to the work
+        except BaseException as error:  # noqa: BLE001 - forwarded to the coroutine, cancellation included
             step, argument = work.throw, error

@@ -49,12 +49,12 @@ _STANDARD: Final[tuple[type[Any], ...]] = (
 
 @set_module("orbit_net.details")
 class StatusDetailsCodec(StatusDetailsCodecBase):
-    """Details as a list of messages: the ``status_details_codec`` of a channel or a server, in grpclib's shape.
+    """A grpclib-style ``status_details_codec`` for channels and servers, with details as a list of messages.
 
-    A server without one encodes messages by it, and a channel without one leaves ``error.details`` as bytes and reads
-    them by it in :attr:`RpcError.rich_details <orbit_net.errors.RpcError.rich_details>`; with it ``error.details`` is
-    the list. ``types`` are classes of your own that it reads beside the standard ones; any generated message can be
-    written. Raises :class:`EncodeError` for a class whose name in protobuf is not known.
+    Servers use it by default. With it on a channel, ``error.details`` is the list; without, it is bytes and
+    :attr:`RpcError.rich_details <orbit_net.errors.RpcError.rich_details>` has the list. ``types`` are message classes
+    to decode in addition to the standard ones; any generated message can be encoded. Raises :class:`EncodeError` for a
+    class whose protobuf name is unknown.
     """
 
     def __init__(self, types: Iterable[type[Any]] = ()) -> None:
@@ -64,10 +64,10 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
             self._types[_name(kind)] = kind
 
     def encode(self, status: Status, message: str | None, details: Any) -> bytes:
-        """Return the ``google.rpc.Status`` of an error.
+        """Return the serialized ``google.rpc.Status`` of an error.
 
-        ``details`` is a message or several: betterproto2's, google.protobuf's, or an ``Any`` as it is. A whole
-        :class:`RichStatus`, or bytes that hold one, are left as they are.
+        ``details`` is a message or a list of them, from betterproto2 or google.protobuf, or already packed as ``Any``.
+        A complete :class:`RichStatus`, or its bytes, is sent unchanged.
         """
         if isinstance(details, bytes):
             return details
@@ -78,9 +78,9 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
         return self._codec.encode(details, RichStatus)
 
     def decode(self, status: Status, message: str | None, data: bytes) -> list[Any]:
-        """Return the messages of an error; empty for bytes that are broken, because the status is worth more.
+        """Return the detail messages. Malformed data gives an empty list, so that the status is not lost.
 
-        A message of a type that is not known, or that is broken itself, stays an :class:`AnyMessage`.
+        A message that is malformed or of an unknown type stays an :class:`AnyMessage`.
         """
         try:
             rich: RichStatus = self._codec.decode(data, RichStatus)
@@ -89,16 +89,16 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
         return [self.unpack(detail) for detail in rich.details]
 
     def pack(self, message: Any) -> AnyMessage:
-        """Return ``message`` with the name of its type."""
+        """Pack ``message`` into a ``google.protobuf.Any``."""
         if isinstance(message, AnyMessage):
             return message
         name = _name(type(message))
         return AnyMessage(type_url=_PREFIX + name, value=self._codec.encode(message, type(message)))
 
     def unpack(self, packed: AnyMessage) -> Any:
-        """Return the message in ``packed``, or ``packed`` if its type is not known or it is broken."""
+        """Return the message in ``packed``, or ``packed`` itself if its type is unknown or it is malformed."""
         kind = self._types.get(packed.type_url.rpartition("/")[2])
-        # A server may be newer than the classes that are known here: its status and its text still count.
+        # A newer server may send types that are unknown here.
         if kind is None:
             return packed
         try:
@@ -111,15 +111,15 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
 
 
 def _name(kind: type[Any]) -> str:
-    """Return what protobuf calls a generated class."""
+    """Return the full protobuf name of a generated class."""
     descriptor = getattr(kind, "DESCRIPTOR", None)  # google.protobuf's
     if descriptor is not None:
         return str(descriptor.full_name)
     if issubclass(kind, betterproto2.Message):
-        # Generated modules register their messages in a pool of their package, and a class does not name it.
+        # A class does not know its own name, but its package's message pool does.
         pool = getattr(sys.modules.get(kind.__module__), "default_message_pool", None)
         if pool is not None and kind in pool.type_to_url:
             return str(pool.type_to_url[kind]).removeprefix(_PREFIX)
     raise EncodeError(
-        f"status details are messages, and {kind.__name__} has no known name in protobuf: pack it in an Any"
+        f"cannot encode {kind.__name__} as status details: its protobuf name is unknown; pack it in an Any"
     )

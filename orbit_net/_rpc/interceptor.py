@@ -29,7 +29,7 @@ CallType = TypeVar("CallType")
 
 @set_module("orbit_net.interceptor")
 class Call(Protocol):
-    """What an interceptor for both sides can rely on."""
+    """The call interface that both client and server interceptors receive."""
 
     @property
     def method(self) -> str:
@@ -41,7 +41,7 @@ class Call(Protocol):
 
     @property
     def deadline(self) -> Deadline | None:
-        """When the call ends at the latest; may be set before ``next``."""
+        """The call's deadline, or None; may be set before ``next``."""
 
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None: ...
@@ -53,15 +53,15 @@ class Call(Protocol):
         """Call ``hook(message)`` with each message that is received, and give what it returns to the application."""
 
     def on_end(self, hook: EndHook) -> None:
-        """Call ``hook(status, text)`` once, when the call is over and has been let go. It must not block."""
+        """Call ``hook(status, message)`` once, when the call has ended and is released. It must not block."""
 
 
 @set_module("orbit_net.interceptor")
 class Interceptor(Protocol[CallType]):
-    """See :mod:`orbit_net.interceptor`. Any function or object of this shape will do."""
+    """An async callable ``(call, next)`` that wraps a call. See :mod:`orbit_net.interceptor`."""
 
     def __call__(self, call: CallType, next: Callable[[CallType], Awaitable[None]], /) -> Awaitable[None]:  # noqa: A002
-        """Do something around ``next(call)``."""
+        """Intercept ``call``. Await ``next(call)`` once to proceed, or raise to reject it."""
 
 
 class _Link(Generic[CallType]):
@@ -78,25 +78,25 @@ class _Link(Generic[CallType]):
 def compose(
     interceptors: Sequence[Interceptor[CallType]], last: Callable[[CallType], Awaitable[None]]
 ) -> Callable[[CallType], Awaitable[None]] | None:
-    """Return one function that goes through ``interceptors`` in their order and ends in ``last``; None without any.
+    """Chain ``interceptors``, the first one outermost, around ``last``. Return None if there are none.
 
-    Raises :class:`ConfigurationError` for one that cannot be called, and for one that is in no list.
+    Raises :class:`ConfigurationError` unless ``interceptors`` is a list or tuple of callables.
     """
     chain = last
     given: Any = interceptors
-    # A single interceptor may be iterable too, and would be taken for its parts.
+    # A single interceptor may itself be iterable.
     if not isinstance(given, (list, tuple)):
         raise invalid_argument("interceptors", interceptors, "a list or tuple of interceptors")
     for interceptor in reversed(interceptors):
         if not callable(interceptor):
-            raise ConfigurationError(f"{interceptor!r} is no interceptor: it must be called with (call, next)")
+            raise ConfigurationError(f"{interceptor!r} is not an interceptor: it must be callable with (call, next)")
         chain = _Link(interceptor, chain)
     return chain if interceptors else None
 
 
 @set_module("orbit_net.interceptor")
 class Hooks:
-    """What the interceptors of one call want to be told."""
+    """The message and end hooks that interceptors have registered on one call."""
 
     __slots__ = ("_ended", "ending", "receiving", "sending")
 
@@ -107,39 +107,36 @@ class Hooks:
         self._ended = False
 
     async def sent(self, message: Any) -> Any:
-        """Return what is to be sent in place of ``message``."""
+        """Pass an outgoing message through the send hooks, and return the result."""
         for hook in self.sending:
             message = await hook(message)
         return message
 
     async def received(self, message: Any) -> Any:
-        """Return what is to be received in place of ``message``."""
+        """Pass an incoming message through the receive hooks, and return the result."""
         for hook in reversed(self.receiving):
             message = await hook(message)
         return message
 
     def ended(self, status: Status, text: str | None) -> None:
-        """Tell the end, once. A hook that fails is logged: the call is over, and nobody is left to be told.
-
-        Raises only what :mod:`orbit_net._base.aio.user_errors` lets through.
-        """
-        # A call is closed by the block, by a sender, or by the collector, whoever is first.
+        """Run the end hooks, once. Their exceptions are logged, and only fatal ones propagate."""
+        # The call may be closed by its block, a sender task or the garbage collector.
         if self._ended:
             return
         self._ended = True
         for hook in reversed(self.ending):
             try:
                 hook(status, text)
-            except BaseException as error:  # noqa: BLE001 - the reason is above
+            except BaseException as error:  # noqa: BLE001 - user code
                 reraise_fatal(error)
                 _log.error("an on_end hook failed", exc_info=True)
-        # Nearly every hook knows its call, which would be held by what it holds.
+        # Break the reference cycle: most hooks reference their call.
         self.sending, self.receiving, self.ending = [], [], []
 
 
 @set_module("orbit_net.interceptor")
 class Hooked:
-    """A call that can have hooks; ``_hooks`` is None until the first."""
+    """The base class of calls that accept interceptor hooks. ``_hooks`` is None until the first is added."""
 
     _hooks: Hooks | None = None
     _request_type: Any
@@ -147,14 +144,14 @@ class Hooked:
 
     @property
     def _watched(self) -> bool:
-        """Whether a hook is told of each message."""
+        """Whether any message hook is registered."""
         hooks = self._hooks
         return hooks is not None and bool(hooks.sending or hooks.receiving)
 
     def _retype(self, message_type: type[Any], codec: Any, listeners: object) -> bool:
-        """Send and receive messages of another class from now on, with the same bytes, if nobody else sees them.
+        """Switch both directions to a wire-compatible message class.
 
-        Return False, without an effect, where hooks, listeners or a codec of the user's expect those of the method.
+        Return False, and change nothing, if hooks, listeners or a custom codec expect the method's own types.
         """
         if self._watched or listeners or not getattr(codec, "is_usual", False):
             return False
@@ -175,5 +172,5 @@ class Hooked:
         self._hooked().receiving.append(hook)
 
     def on_end(self, hook: EndHook) -> None:
-        """Call ``hook(status, text)`` once, when the call is over and has been let go. It must not block."""
+        """Call ``hook(status, message)`` once, when the call has ended and is released. It must not block."""
         self._hooked().ending.append(hook)

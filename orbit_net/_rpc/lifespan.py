@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 
 _MAX_DRAIN: Final = 60.0
-"""Seconds after which a drain is abandoned. That of a server ends after 30; a node waits for its actors."""
+"""Seconds after which a drain is abandoned. A server's ends after 30, but a node waits for its actors."""
 
 
 def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContextManager[Any]]:
-    """Return a lifespan for Starlette and FastAPI; what is ``named`` is in ``request.state``.
+    """Return a Starlette or FastAPI lifespan that opens the resources. ``named`` ones are in ``request.state``.
 
     Example::
 
@@ -35,14 +35,14 @@ def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContex
     @asynccontextmanager
     async def context(_: Any) -> AsyncIterator[dict[str, Any] | None]:
         async with _opened([*lives, *named.values()]) as opened:
-            # A state, even an empty one, is an error where the server knows none.
+            # Yielding any state, even an empty one, fails on ASGI servers without state support.
             yield dict(zip(named, opened[len(lives) :], strict=True)) or None
 
     return context
 
 
 def cleanup_ctx(*lives: Life) -> Callable[[Any], AsyncIterator[None]]:
-    """Return a cleanup context for aiohttp.
+    """Return an aiohttp cleanup context that opens and closes the resources.
 
     Example::
 
@@ -58,7 +58,7 @@ def cleanup_ctx(*lives: Life) -> Callable[[Any], AsyncIterator[None]]:
 
 
 def with_lifespan(application: Application, *lives: Life) -> Application:
-    """Return an ASGI application that has a lifespan, for one that has none of its own, as Django's.
+    """Wrap an ASGI application without lifespan support, such as Django's, so that it opens the resources.
 
     Example::
 
@@ -89,7 +89,7 @@ def _check(lives: Iterable[Any]) -> None:
     for life in lives:
         if not (isinstance(life, Openable) or callable(life)):
             raise invalid_argument(
-                "what opens with the application", life, "a channel, a server or a node, or what makes one"
+                "a lifespan resource", life, "a channel, a server or a node, or a function that creates one"
             )
 
 

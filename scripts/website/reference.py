@@ -9,9 +9,9 @@ from importlib import import_module
 GROUPS = {
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
-        *("message", "health", "reflection", "channelz", "load", "frameworks", "testing"),
+        *("message", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
     ),
-    "Clusters": ("node", "model", "directory", "messaging", "transactions", "raft", "keyspace", "security"),
+    "Clusters": ("node", "model", "directory", "actors", "messaging", "transactions", "raft", "keyspace", "security"),
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),

@@ -9,7 +9,7 @@ def test_one_line_in_an_interval():
     """With how many there were since the one before; what has ended and begins again is told at once."""
     gate = LogRateLimiter(10.0)
     assert [gate.count(now) for now in (0.0, 1.0, 9.9, 10.0, 11.0)] == [1, 0, 0, 3, 0]
-    assert repr(gate) == "<LogGate every 10 s, 1 untold>"
+    assert repr(gate) == "<LogRateLimiter every 10 s, 1 suppressed>"
     gate.reset()
     assert [gate.count(now) for now in (12.0, 13.0)] == [1, 0]
 
@@ -30,4 +30,4 @@ def test_many_peers():
     assert [gates.level(peer, 11.0) for peer in "ab"] == [logging.WARNING, logging.WARNING]
     for number in range(2_000):
         gates.count(number, 12.0)
-    assert repr(gates) == "<LogGates of 1024 peers, every 10 s>"
+    assert repr(gates) == "<KeyedLogRateLimiter of 1024 peers, every 10 s>"

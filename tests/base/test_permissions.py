@@ -58,7 +58,7 @@ def test_a_directory_that_was_there(tmp_path, caplog):
         opened(DurableStorage, data)
     [record] = caplog.records
     assert (record.levelno, record.name) == (logging.WARNING, "orbit_net.disk")
-    assert f"{data} is open to others (mode 755): give it mode 700" in record.getMessage()
+    assert f"{data} is accessible to other users (mode 755): change its mode to 700" in record.getMessage()
     assert modes(data)["data"] == 0o755
 
 
@@ -90,7 +90,8 @@ def test_a_key_that_others_may_read(site, tmp_path, caplog, apart):
         Channel("https://localhost:1", tls=TlsConfig(ca=site.ca, **files))
     [record] = caplog.records
     assert (
-        f"the private key {tmp_path / 'node.key'} is open to others (mode 644): give it mode 600" in record.getMessage()
+        f"the private key {tmp_path / 'node.key'} is accessible to other users (mode 644): change its mode to 600"
+        in record.getMessage()
     )
     assert record.levelno == logging.WARNING
 

@@ -16,9 +16,11 @@ import anyio.abc
 import betterproto2
 import grpclib.client
 import grpclib.events
+import hpack
 import pytest
 
 import orbit_net
+from orbit_net._rpc.http2.hpack import TableEntries
 from orbit_net.details import ErrorInfo
 
 PROBES = {}
@@ -166,6 +168,15 @@ def test_grpclib_listeners(name):
 def test_grpclib_default_tls_context():
     """grpclib/client.py: builds the context for ``ssl=True`` as grpclib's channel does."""
     assert "verify_paths" in inspect.signature(grpclib.client.Channel._get_default_ssl_context).parameters
+
+
+def test_hpack_tables():
+    """_rpc/http2/hpack.py: replaces the dynamic table's deque, and edits the pending table size updates."""
+    encoder = hpack.Encoder()
+    entries = encoder.header_table.dynamic_entries = TableEntries()
+    encoder.encode([(b"name", b"value")])
+    encoder.header_table_size = 100
+    assert (entries, encoder.table_size_changes) == ([(b"name", b"value")], [100])
 
 
 @relies_on("_raw_socket")

@@ -78,9 +78,9 @@ def test_how_deep(shape):
     value = read_json(text)
     assert json.loads(write_json(value)) == value
     for deep in (shape(DEPTH + 1), shape(DEPTH + 1).encode(), shape(5_000), arrays(1_000_000), "[" * 1_000_000):
-        with pytest.raises(ValueError, match="more than 127 deep"):
+        with pytest.raises(ValueError, match="more than 127 levels"):
             read_json(deep)
-    with pytest.raises(ValueError, match="more than 127 deep"):
+    with pytest.raises(ValueError, match="more than 127 levels"):
         write_json([value])
 
 
@@ -105,7 +105,7 @@ def test_brackets_that_nest_nothing():
 def test_no_number(text):
     """NaN and infinities are refused, and so is what would be read as one."""
     assert not math.isfinite(json.loads(text) if text[0] != "[" else math.inf)
-    with pytest.raises(ValueError, match=r"no number of JSON|beyond what a number can be"):
+    with pytest.raises(ValueError, match=r"not a valid JSON number|out of range"):
         read_json(text)
 
 

@@ -55,7 +55,7 @@ for attempt in dial, listen, encrypt, block:
 REFUSED = """\
 Unavailable: UNAVAILABLE: cannot connect to 127.0.0.1:50051: Python has no sockets in a browser
 ConfigurationError: cannot listen on 127.0.0.1:50051: Python has no sockets in a browser
-ConfigurationError: there is no TLS in this Python, as in a browser: its ssl module is an empty one
+ConfigurationError: TLS is not available: this Python's ssl module is a stub, as in a browser
 ConfigurationError: no thread can be started for blocking calls: can't start new thread
 """
 

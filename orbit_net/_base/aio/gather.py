@@ -1,4 +1,4 @@
-"""Doing several things at once, as one thing."""
+"""Running several coroutines concurrently, with the first error raised as itself."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 
 async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
-    """Run ``task(*row)`` for every row at once, the first in this task, and return when all have ended.
+    """Run ``task(*row)`` concurrently for all rows, the first in this task, and wait for all of them.
 
-    What one raises cancels the others, and comes out as itself: not in a group, and not past this task to the event
-    loop, where asyncio takes a KeyboardInterrupt of a bare task group's.
+    The first exception cancels the others and is raised unwrapped. That includes KeyboardInterrupt, which asyncio would
+    otherwise deliver to the event loop instead of the caller.
     """
     escaped: list[BaseException] = []
     (first, *others) = rows
-    if not others:  # a task group costs as much as what there is to do in it
+    if not others:  # a task group costs about as much as a typical task
         await task(*first)
         return
 

@@ -1,4 +1,4 @@
-"""What is opened and closed: in any tasks of one event loop, as a whole with the parts that it opens for itself."""
+"""The lifecycle of async resources, which may be opened and closed from different tasks of one event loop."""
 
 from __future__ import annotations
 
@@ -20,44 +20,43 @@ _log = logging.getLogger("orbit_net.containment")
 
 
 class Openable:
-    """What is opened and closed: by ``async with``, or by :meth:`open` and :meth:`aclose`, from whichever tasks.
+    """An async resource. Use ``async with``, or :meth:`open` and :meth:`aclose` from any tasks of one event loop.
 
-    The two ways differ in one thing. KeyboardInterrupt and SystemExit that a user's code raises in the background, and
-    defects of ours, end the block that stands around them; without one, :meth:`aclose` raises them.
-
-    Both come from one event loop, in which it is used as well. When that has ended, :meth:`aclose` has nothing to do.
+    A KeyboardInterrupt or SystemExit in a background task, or an internal error, cancels the ``async with`` block and
+    is raised from it. Without a block, :meth:`aclose` raises it. After the event loop has closed, :meth:`aclose` has no
+    effect.
     """
 
     __slots__ = ()
 
     async def open(self) -> Any:
-        """Begin, and return what ``async with`` gives. Raises :class:`ConfigurationError` the second time."""
+        """Open the resource and return what ``async with`` yields. Raises :class:`ConfigurationError` if repeated."""
         raise NotImplementedError
 
     async def aclose(self) -> None:
-        """End; nothing of it runs any more when this returns. Cancellation makes it short, and loses no task.
+        """Close the resource and wait for its tasks. Cancellation skips the graceful part, but leaks no task.
 
-        May be called more than once, and before :meth:`open`. Raises :class:`ConfigurationError` in another event loop
-        while its own is there: only that can end what runs in it.
+        Idempotent, and allowed before :meth:`open`. Raises :class:`ConfigurationError` in another event loop, unless
+        the resource's own has closed.
         """
         raise NotImplementedError
 
     def close(self) -> None:
-        """Begin the same end from where nothing can be awaited: callbacks, signal handlers. Does not wait.
+        """Start closing from synchronous code, such as a callback or a signal handler. Does not wait.
 
-        :meth:`aclose` waits for the end. What fails in the background is logged. No effect where no event loop runs.
+        Errors are logged, and :meth:`aclose` waits for completion. No effect without a running event loop.
         """
         with suppress(RuntimeError):
             spawn = current_backend().spawn
-            ending = _End()
+            ending = _BackgroundClose()
             ending.task = spawn(ending.run, self)
 
     async def __aenter__(self) -> Self:
-        entering = _whole.set(_BLOCK)
+        entering = _root.set(_BLOCK)
         try:
             opened: Self = await self.open()
         finally:
-            _whole.reset(entering)
+            _root.reset(entering)
         return opened
 
     async def __aexit__(
@@ -66,73 +65,73 @@ class Openable:
         await self.aclose()
 
 
-class _End:
-    """A task that closes something, and is kept by nobody else: asyncio forgets tasks that it does not run now."""
+class _BackgroundClose:
+    """A background close. Holds a reference to its task, since asyncio keeps only weak ones."""
 
-    _all: ClassVar[set[_End]] = set()
+    _all: ClassVar[set[_BackgroundClose]] = set()
     task: object = None
 
-    async def run(self, life: Openable) -> None:
+    async def run(self, resource: Openable) -> None:
         self._all.add(self)
         try:
-            await life.aclose()
-        except Exception:  # noqa: BLE001 - there is nobody to take it
-            _log.error("closing %r failed", life, exc_info=True)
+            await resource.aclose()
+        except Exception:  # noqa: BLE001 - there is no caller to raise it to
+            _log.error("closing %r failed", resource, exc_info=True)
         finally:
             self._all.discard(self)
 
 
 class RootResource:
-    """What a user opens at once; ``kind`` names it: "a node"."""
+    """The root of a tree of resources: the one that the user opened. ``kind`` names it in messages: "a node"."""
 
-    __slots__ = ("_forsaken", "kind")
+    __slots__ = ("_warned", "kind")
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
-        self._forsaken = False
+        self._warned = False
 
     @property
     def entered(self) -> bool:
-        """Whether a block of the user stands around it, which closes it."""
+        """Whether an ``async with`` block owns the resource and will close it."""
         return self is _BLOCK
 
-    def forsake(self) -> None:
-        """Say, once for all of its parts, that the event loop has ended and nobody has closed this."""
-        if not self._forsaken and not self.entered:
-            self._forsaken = True
-            with suppress(ResourceWarning):  # where warnings are errors: there is nobody to take it
+    def warn_unclosed(self) -> None:
+        """Emit one ResourceWarning for the whole tree: the event loop ended before it was closed."""
+        if not self._warned and not self.entered:
+            self._warned = True
+            with suppress(ResourceWarning):  # if warnings are errors, there is no caller to raise it to
                 warnings.warn(f"{self.kind} was not closed before the event loop ended", ResourceWarning, stacklevel=2)
 
 
 _BLOCK: Final = RootResource("a block")
-_whole: ContextVar[RootResource | None] = ContextVar("whole", default=None)
-"""What is being opened now; None outside of that."""
+_root: ContextVar[RootResource | None] = ContextVar("whole", default=None)
+"""The root of the resource that is being opened, if any."""
 
 
-def whole_of(kind: str) -> RootResource:
-    """Return what an object of this kind is opened as a part of; itself, if nothing else is being opened."""
-    return _whole.get() or RootResource(kind)
+def root_of(kind: str) -> RootResource:
+    """Return the root that is being opened, or a new one of this kind."""
+    return _root.get() or RootResource(kind)
 
 
 @contextmanager
 def opening(kind: str) -> Iterator[None]:
-    """Have what is opened inside be parts of an object of this kind, or of what that is a part of itself."""
-    opened = _whole.set(whole_of(kind))
+    """Make the resources opened in this block parts of the current root, or of a new one of this kind."""
+    opened = _root.set(root_of(kind))
     try:
         yield
     finally:
-        _whole.reset(opened)
+        _root.reset(opened)
 
 
-def begin_anew() -> None:
-    """Have what this task opens from now on be whole: it was started while something else was being opened."""
-    _whole.set(None)
+def detach_from_root() -> None:
+    """Detach this task from the root that was being opened when it was started."""
+    _root.set(None)
 
 
 async def close_in_turn(*closers: Callable[[], Awaitable[object]]) -> None:
-    """Await the closers of an object's parts one by one, each whatever becomes of those before it.
+    """Await the closers in order, each even if an earlier one fails.
 
-    Everyone who closes the object does so: a part may be closed already, and yet have a block to leave.
+    Run it on every close: a part that is already closed may still have a block to exit.
     """
     async with AsyncExitStack() as stack:
         for closer in reversed(closers):
@@ -140,10 +139,10 @@ async def close_in_turn(*closers: Callable[[], Awaitable[object]]) -> None:
 
 
 def entered_twice(kind: str) -> ConfigurationError:
-    """Return the error of one who enters an object again: what it had is closed, and so it would not begin anew."""
+    """Return the error for opening a resource a second time."""
     return ConfigurationError(f"{kind} can be entered once; make a new one")
 
 
 def opened_elsewhere(kind: str) -> ConfigurationError:
-    """Return the error of one who uses an object in another event loop: he would wait for what does not run there."""
+    """Return the error for using a resource in another event loop, where waiting for it would hang."""
     return ConfigurationError(f"{kind} belongs to the event loop that it was opened in; open another one in this loop")

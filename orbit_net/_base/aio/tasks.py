@@ -1,4 +1,4 @@
-"""The background tasks of one object that its user opens and closes, and what they wait for."""
+"""The background tasks of a resource, and the signal that tasks wait on."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import block_of_this_task, current_backend
-from orbit_net._base.aio.lifecycle import Openable, begin_anew, entered_twice, opened_elsewhere, whole_of
+from orbit_net._base.aio.lifecycle import Openable, detach_from_root, entered_twice, opened_elsewhere, root_of
 from orbit_net._base.aio.user_errors import reraise_fatal
 
 if TYPE_CHECKING:
@@ -28,70 +28,67 @@ __all__ = [
 
 
 class Tasks(Protocol):
-    """Where an object starts tasks that end with their owner."""
+    """Something that starts tasks and ends them when it closes."""
 
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> object:
         """Run ``task(*args)`` soon. Does not block."""
 
 
 class TaskOwner(Openable):
-    """Tasks in the background, for an object that is opened and closed, and the block of the user that it serves.
+    """The background tasks of one resource. Unlike a task group, it is not tied to the task that opens it.
 
-    What escapes a task ends the block: KeyboardInterrupt and SystemExit (see
-    :mod:`orbit_net._base.aio.user_errors`), and what is
-    a defect of ours. The block is cancelled, everything is closed in good order, and then the exception leaves the
-    block, once and as itself. ``kind`` names the object in errors: "a server".
+    A KeyboardInterrupt, SystemExit or internal error in a task cancels the user's ``async with`` block. The resource
+    then closes gracefully, and the block raises that exception, once and unwrapped. Without a block, :meth:`close`
+    raises it. ``kind`` names the resource in errors: "a server".
 
-    Nothing here belongs to the task that calls it: :meth:`open` and :meth:`close` may come from different ones, and
-    :meth:`start_soon` and :meth:`interrupt` from any; what is started has the context of the task that starts it.
-    Without a block (see :class:`Openable`), what has escaped waits for :meth:`close` to raise it.
+    Any task may call any method. A new task inherits the context of the task that starts it.
     """
 
     __slots__ = (
-        "_alone",
         "_backend",
+        "_background_close",
         "_block",
-        "_cut",
+        "_cancelled_by_loop",
         "_ended",
         "_escaped",
         "_finishing",
         "_kind",
         "_new_scope",
         "_opened",
+        "_root",
         "_running",
         "_spawn",
         "_stopping",
         "_tasks",
-        "_whole",
     )
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._backend: Backend | None = None
-        self._whole: RootResource | None = None
+        self._root: RootResource | None = None
         self._block: Block | None = None
-        self._opened = self._running = self._stopping = self._cut = False
+        self._opened = self._running = self._stopping = self._cancelled_by_loop = False
         self._escaped: BaseException | None = None
         self._tasks: dict[anyio.CancelScope, object] = {}
         self._ended = Signal()
         self._spawn: Callable[..., object] = _closed
-        self._alone: anyio.CancelScope | None = None
+        self._background_close: anyio.CancelScope | None = None
         self._finishing: object = None
         self._new_scope: Callable[[], anyio.CancelScope] = anyio.CancelScope
 
     @property
     def opened(self) -> bool:
-        """Whether it was opened, even if it is closed by now."""
+        """Whether it was ever opened."""
         return self._opened
 
     @property
     def running(self) -> bool:
-        """Whether it is open now: opened, and not being closed."""
+        """Whether it is open and not closing."""
         return self._running
 
     @property
     def interrupted(self) -> bool:
-        """Whether something has escaped a task, and the block ends by it: nothing new should be begun."""
+        """Whether a task has failed fatally, so that no new work should start."""
         return self._escaped is not None
 
     def check_new(self) -> None:
@@ -100,26 +97,26 @@ class TaskOwner(Openable):
             raise entered_twice(self._kind)
 
     def check_home(self) -> None:
-        """Raise :class:`ConfigurationError` in another event loop, where what is waited for does not run.
+        """Raise :class:`ConfigurationError` if called from another event loop while tasks are running.
 
-        If its own has ended, it is closed, and its tasks are no more than notes.
+        If the owner's loop has closed, mark the owner as closed and discard its tasks.
         """
         home = self._backend
         if home is None or home.is_here():
             return
         if home.has_ended():
-            self._running, self._block, self._alone, self._spawn = False, None, None, _closed
+            self._running, self._block, self._background_close, self._spawn = False, None, None, _closed
             self._tasks.clear()
         elif home.is_elsewhere() and (self._running or self._tasks):
             raise opened_elsewhere(self._kind)
 
     async def open(self) -> Self:
-        """Begin; raises :class:`ConfigurationError` the second time."""
+        """Allow tasks to be started. Raises :class:`ConfigurationError` the second time."""
         self.check_new()
         here = self._backend = current_backend()
         self._spawn, self._new_scope = here.spawn, here.new_scope
-        self._whole = whole_of(self._kind)
-        if self._whole.entered:
+        self._root = root_of(self._kind)
+        if self._root.entered:
             self._block = block_of_this_task()
         self._opened = self._running = True
         return self
@@ -141,43 +138,47 @@ class TaskOwner(Openable):
         try:
             started = self._spawn(self._run, scope, task, args)
         except BaseException:
-            del self._tasks[scope]  # or the end would be waited for in vain
+            del self._tasks[scope]  # or close() would wait for it forever
             raise
-        if scope in self._tasks:  # asyncio's eager tasks may have ended by now
+        if scope in self._tasks:  # an eager asyncio task may have finished already
             self._tasks[scope] = started
             if hasattr(started, "add_done_callback"):
-                # When asyncio ends, it cancels those that have not begun, and nothing of them ever runs.
+                # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
                 started.add_done_callback(partial(self._never_ran, scope))
         return scope
 
     async def _run(
         self, scope: anyio.CancelScope, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
     ) -> None:
-        begin_anew()
+        detach_from_root()
         try:
             with scope:
                 await task(*args)
-        except BaseException as error:  # noqa: BLE001 - it leaves the user's block
-            self._cut = self._cut or (self._running and isinstance(error, anyio.get_cancelled_exc_class()))
-            self._take(error)
+        except BaseException as error:  # noqa: BLE001 - raised from the user's block
+            self._cancelled_by_loop = self._cancelled_by_loop or (
+                self._running and isinstance(error, anyio.get_cancelled_exc_class())
+            )
+            self._on_task_error(error)
         finally:
             self._note_end(scope)
 
     def _never_ran(self, scope: anyio.CancelScope, _: object) -> None:
         if scope in self._tasks:
-            self._cut = self._cut or self._running
+            self._cancelled_by_loop = self._cancelled_by_loop or self._running
             self._note_end(scope)
 
     def _note_end(self, scope: anyio.CancelScope) -> None:
         del self._tasks[scope]
         if not self._tasks:
             self._ended.set()
-            if self._cut and self._running and self._whole is not None:
-                self._whole.forsake()  # the event loop ends; who stands in a block will close it
+            if self._cancelled_by_loop and self._running and self._root is not None:
+                self._root.warn_unclosed()  # the event loop is shutting down
 
     async def start(self, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> Any:
-        """Run a task that says when it has begun, as anyio's task groups do; what it raises before that comes out."""
-        begun = _Begun()
+        """Start a task and wait for its ``task_status.started()``, like anyio's task groups. Earlier errors
+        propagate.
+        """
+        begun = _StartStatus()
         scope = self._start(self._begin, (begun, task, args))
         try:
             return await begun.wait()
@@ -185,7 +186,9 @@ class TaskOwner(Openable):
             scope.cancel()
             raise
 
-    async def _begin(self, begun: _Begun, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]) -> None:
+    async def _begin(
+        self, begun: _StartStatus, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]
+    ) -> None:
         try:
             await task(*args, task_status=begun)
         except BaseException as error:
@@ -195,63 +198,63 @@ class TaskOwner(Openable):
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 raise
         else:
-            begun.fail(RuntimeError("the task has ended without a word that it has begun"))
+            begun.fail(RuntimeError("the task exited without calling task_status.started()"))
 
-    def _take(self, error: BaseException) -> None:
-        """See to what a task has raised; raises the cancellation that is asked of it."""
+    def _on_task_error(self, error: BaseException) -> None:
+        """Handle a task's exception. Re-raises a cancellation that its scope requested."""
         cancelled = anyio.get_cancelled_exc_class()
         try:
             reraise_fatal(error)
         except cancelled:
             raise
-        except BaseException as outside:  # noqa: BLE001 - it leaves the user's block
+        except BaseException as outside:  # noqa: BLE001 - raised from the user's block
             self.interrupt(outside)
         else:
-            # A cancellation that nobody has asked for ends only its task: the event loop ends, or what it waited for.
+            # A foreign cancellation, from loop shutdown or an awaited task, ends only this task.
             if not isinstance(error, cancelled):
                 self.interrupt(error)
 
     def call(self, function: Callable[[], object]) -> None:
-        """Call what ends or begins something, in the event loop of the tasks; from any thread, and where none runs."""
+        """Call ``function()`` on the owner's event loop, or directly if it was never opened. Thread-safe."""
         if self._backend is None:
             function()
         else:
             self._backend.call(function)
 
     def interrupt(self, error: BaseException) -> None:
-        """End the block, and have ``error`` leave it; the first one counts. Does not block."""
+        """Cancel the user's block and make it raise ``error``. Only the first error counts. Does not block."""
         if self._escaped is None:
             self._escaped = error
             if self._block is not None:
                 self._block.interrupt()
 
-    async def close(  # type: ignore[override]  # who has tasks waits for their end
+    async def close(  # type: ignore[override]  # async here: it waits for the tasks
         self, finish: Callable[[], Awaitable[object]] | None = None
     ) -> None:
-        """Await ``finish()`` while the tasks still run, and then cancel them; when this returns, all have ended.
+        """Await ``finish()`` while the tasks still run, then cancel them and wait until all have ended.
 
-        Raises what has escaped a task, once. A second call waits for the end of the first. Raises
-        :class:`ConfigurationError` in another event loop than it was opened in, unless that has ended.
+        Raises a task's fatal exception, once. A second call waits for the first. Raises :class:`ConfigurationError` in
+        another event loop, unless the owner's has closed.
         """
         self.check_home()
-        alone, self._alone = self._alone, None
-        if alone is not None:
-            alone.cancel()
+        background, self._background_close = self._background_close, None
+        if background is not None:
+            background.cancel()
         try:
-            if self._running or alone is not None:
+            if self._running or background is not None:
                 self._running = False
                 try:
                     await self._leave_block()
                     if finish is not None:
                         await finish()
                 finally:
-                    # Not before: what ``finish`` waits for is done by these tasks.
+                    # Only now: finish() depends on these tasks.
                     await self._stop()
             else:
                 await self._leave_block()
                 await self._all_ended()
         finally:
-            # It is for the block, if that stands yet, whoever has closed this meanwhile.
+            # While the user's block is open, the exception is left for it to raise.
             if self._block is None:
                 escaped, self._escaped = self._escaped, None
                 if escaped is not None:
@@ -262,20 +265,20 @@ class TaskOwner(Openable):
             self._block = None
 
     def close_soon(self, finish: Callable[[], Awaitable[object]]) -> None:
-        """Do the same in the background, unless a block of the user does it at its end. Does not block."""
+        """Run :meth:`close` in the background, unless the user's block will do so on exit. Does not block."""
         self.check_home()
         if self._running and self._block is None:
             self._running = False
-            scope = self._alone = self._new_scope()
-            self._finishing = self._spawn(self._close_alone, scope, finish)
+            scope = self._background_close = self._new_scope()
+            self._finishing = self._spawn(self._close_in_background, scope, finish)
 
-    async def _close_alone(self, scope: anyio.CancelScope, finish: Callable[[], Awaitable[object]]) -> None:
+    async def _close_in_background(self, scope: anyio.CancelScope, finish: Callable[[], Awaitable[object]]) -> None:
         try:
             with scope:
                 await finish()
         finally:
-            if self._alone is scope:  # nobody waits for the end, who would do it himself
-                self._alone = None
+            if self._background_close is scope:  # otherwise close() has taken over
+                self._background_close = None
                 await self._stop()
 
     async def _stop(self) -> None:
@@ -286,13 +289,13 @@ class TaskOwner(Openable):
         self._spawn = _closed
 
     async def _all_ended(self) -> None:
-        """Wait until no task is left, whoever cancels this."""
+        """Wait until all tasks have ended, shielded from cancellation."""
         cancellation = None
         with anyio.CancelScope(shield=True):
             while self._tasks:
                 try:
                     await self._ended.wait()
-                except anyio.get_cancelled_exc_class() as error:  # one of asyncio's own, which knows no scopes
+                except anyio.get_cancelled_exc_class() as error:  # a native asyncio cancellation ignores shields
                     cancellation = error
         if cancellation is not None:
             raise cancellation
@@ -303,15 +306,14 @@ class TaskOwner(Openable):
 
 
 class Signal:
-    """Wakes the tasks that wait for something to change. Making one needs no running loop.
+    """Wakes the tasks that wait for a state change, like a condition variable. Creating one needs no event loop.
 
-    The rule for those who wait is to look first, and to wait without an await between::
+    Check the condition first, with no await between the check and the wait::
 
         while not queue:
             await changed.wait()
 
-    So a :meth:`set` while nobody waits may leave nothing behind: whoever comes later sees the change when it looks.
-    And one for which nobody waits costs nothing, however often it comes.
+    A :meth:`set` without waiters is not remembered, and costs nothing.
     """
 
     __slots__ = ("_event", "_new_event")
@@ -326,29 +328,29 @@ class Signal:
         return self._event is not None
 
     def set(self) -> None:
-        """Wake all that wait now. Does not block."""
+        """Wake all current waiters. Does not block."""
         event = self._event
         if event is not None:
             self._event = None
             event.set()
 
     def wait(self) -> Awaitable[None]:
-        """Wait for the next :meth:`set`. What is waited for may have changed back by then: look again.
+        """Wait for the next :meth:`set`. Check the condition again afterwards.
 
-        Not a coroutine function, for hot loops wait here: it hands on what the event gives.
+        Not a coroutine function: returning the event's awaitable saves a frame in hot loops.
         """
         event = self._event
         if event is None:
             event = self._event = self._new_event()
-            self._new_event = type(event)  # the event loop's own: to find out which one runs takes as long as the rest
+            self._new_event = type(event)  # the backend's own class, which skips loop detection
         return event.wait()
 
     def __repr__(self) -> str:
         return "<Signal, awaited>" if self.awaited else "<Signal>"
 
 
-class _Begun:
-    """What a task says when it has begun, and who waits for that."""
+class _StartStatus:
+    """The ``task_status`` of a task started by :meth:`TaskOwner.start`."""
 
     __slots__ = ("_error", "_event", "_value", "begun")
 
@@ -359,18 +361,18 @@ class _Begun:
         self._value: Any = None
 
     def started(self, value: Any = None) -> None:
-        """Take note, and pass on."""
+        """Report that the task has started, and pass ``value`` to the waiter."""
         self.begun, self._value = True, value
         self._event.set()
 
     def fail(self, error: BaseException) -> None:
-        """Pass on that it will not begin."""
+        """Report that the task failed before it started."""
         if not self.begun:
             self._error = error
             self._event.set()
 
     async def wait(self) -> Any:
-        """Return what the task has given, or raise what has ended it."""
+        """Return the task's start value, or raise its error."""
         await self._event.wait()
         if self._error is not None:
             raise self._error
@@ -378,4 +380,4 @@ class _Begun:
 
 
 def _closed(*_: object) -> object:
-    raise RuntimeError("no task can be started: what it belongs to is not open")
+    raise RuntimeError("cannot start a task: its owner is not open")

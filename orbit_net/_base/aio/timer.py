@@ -1,4 +1,4 @@
-"""Something that is due at times which change, and the task that keeps the time."""
+"""A reschedulable timer, and a periodic one built on it."""
 
 from __future__ import annotations
 
@@ -15,42 +15,42 @@ if TYPE_CHECKING:
 
 
 class Timer:
-    """Calls ``act`` when ``due()`` says, in the event loop's seconds. None of them may block."""
+    """Calls ``act()`` at the event loop time that ``due()`` returns (None for never). Neither may block."""
 
     def __init__(self, due: Callable[[], float | None], act: Callable[[], None]) -> None:
         self._due = due
         self._act = act
-        self._until = -math.inf  # while it does not sleep: it looks before it does
+        self._wake_at = -math.inf  # while awake: run() calls due() before it sleeps
         self._earlier = Signal()
 
     def nudge(self) -> None:
-        """Take notice that something may be due earlier than before. Does not block."""
-        # It is about to look by itself.
-        if self._until == -math.inf:
+        """Reschedule: the due time may have moved earlier. Does not block."""
+        # Awake, and about to call due() anyway.
+        if self._wake_at == -math.inf:
             return
         due = self._due()
-        if due is not None and due < self._until:
-            self._until = due
+        if due is not None and due < self._wake_at:
+            self._wake_at = due
             self._earlier.set()
 
     async def run(self) -> None:
-        """Keep the time until cancelled."""
+        """Run the timer until cancelled."""
         while True:
             due = self._due()
             now = anyio.current_time()
             if due is not None and due <= now:
                 self._act()
-                # What is due again at once must not keep the others from their turn.
+                # Yield, in case it is due again immediately.
                 await anyio.lowlevel.checkpoint()
                 continue
-            self._until = math.inf if due is None else due
-            with anyio.CancelScope(deadline=self._until):
+            self._wake_at = math.inf if due is None else due
+            with anyio.CancelScope(deadline=self._wake_at):
                 await self._earlier.wait()
-            self._until = -math.inf
+            self._wake_at = -math.inf
 
 
 class PeriodicAlarm(Timer):
-    """Calls each of ``periods()``, which says what and every how many seconds, with the time when it is due."""
+    """Calls functions periodically with the current time. ``periods()`` maps each to its period in seconds."""
 
     def __init__(self, periods: Callable[[], Mapping[Callable[[float], None], float]]) -> None:
         super().__init__(self._next, self._call)
@@ -60,7 +60,7 @@ class PeriodicAlarm(Timer):
         self._changed = True
 
     def nudge(self) -> None:
-        """Take notice that there may be other things to do, or other periods; what was due stays due."""
+        """Read ``periods()`` again. Calls that are already scheduled are not postponed."""
         self._changed = True
         super().nudge()
 
@@ -68,13 +68,13 @@ class PeriodicAlarm(Timer):
         if self._changed:
             self._changed = False
             self._every, now = self._periods(), anyio.current_time()
-            # News may come more often than a thing is due: were it put off by each of them, it would never be done.
+            # Never postpone: with changes more frequent than its period, a function would never run.
             self._times = {act: min(self._times.get(act, now + each), now + each) for act, each in self._every.items()}
         return min(self._times.values(), default=None)
 
     def _call(self) -> None:
         now = anyio.current_time()
         for act, when in list(self._times.items()):
-            if when <= now and not self._changed:  # after a change, the others may have nothing to do any more
+            if when <= now and not self._changed:  # after a change, the remaining functions may be obsolete
                 self._times[act] = now + self._every[act]
                 act(now)

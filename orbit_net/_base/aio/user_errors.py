@@ -1,23 +1,22 @@
-"""Where what a user's code raises comes to its end.
+"""Isolation of exceptions from user code.
 
-Handlers, interceptors, listeners, actors, state machines, participants, resolvers, codecs and iterators run in tasks of
-ours, beside calls that have nothing to do with them. The rule: what such code raises ends what it was called for, and
-nothing else. Three things go further, and :func:`escaping` is the one place that knows them::
+Handlers, interceptors, actors, state machines, resolvers, codecs and other user code run in our tasks, next to
+unrelated calls. Their exceptions fail only the operation that called them::
 
     try:
         await users_code()
     except BaseException as error:
-        let_through(error)
-        ...  # what the error means for this call
+        reraise_fatal(error)
+        ...  # fail this call
 
-They are
+Three kinds are fatal and propagate. :func:`escaping` is the one place that defines them:
 
-- the cancellation that a scope around the task has asked for: swallowed, it would come again at the next wait;
-- KeyboardInterrupt and SystemExit, which are for the program (:class:`TaskOwner` brings them there);
-- whatever is raised while no event loop runs: then the task itself is being thrown away.
+- a cancellation requested by an enclosing scope, which would recur at the next await;
+- KeyboardInterrupt and SystemExit, which :class:`TaskOwner` delivers to the program;
+- anything raised while no event loop runs, because the task is then being garbage-collected.
 
-A cancellation that nobody has asked of the task is not among them: asyncio raises ``CancelledError`` also for awaiting
-*another* task that was cancelled.
+A foreign cancellation is not fatal: asyncio also raises ``CancelledError`` on awaiting *another* task that was
+cancelled.
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ _log: Final = logging.getLogger("orbit_net.containment")
 
 
 def is_cancelled() -> bool:
-    """Whether this task is really being cancelled, by a scope that encloses this line."""
+    """Return whether an enclosing cancel scope is cancelled."""
     return anyio.current_effective_deadline() == float("-inf")
 
 
 def escaping(error: BaseException) -> BaseException | None:
-    """Return what has to leave the task in which a user's code has raised ``error``; None when the call takes it.
+    """Return the fatal part of an exception from user code, or None if it should only fail the operation.
 
-    An exception group counts for what it holds: the first KeyboardInterrupt or SystemExit in it, else the cancellation.
+    In an exception group, that is the first KeyboardInterrupt or SystemExit, or else the cancellation.
     """
     leaves = list(_leaves(error))
     for leaf in leaves:
@@ -51,7 +50,7 @@ def escaping(error: BaseException) -> BaseException | None:
             return leaf
     try:
         cancelled = is_cancelled()
-    except RuntimeError:  # no event loop runs; the name of the exception depends on the version of anyio
+    except RuntimeError:  # no event loop is running
         return error
     if cancelled:
         for leaf in leaves:
@@ -61,9 +60,9 @@ def escaping(error: BaseException) -> BaseException | None:
 
 
 def reraise_fatal(error: BaseException) -> None:
-    """Raise what of ``error`` is :func:`escaping`; return when there is no such thing.
+    """Raise the fatal part of ``error`` (see :func:`escaping`), if there is one.
 
-    No frame keeps the exception in a local afterwards: the two would hold each other until a full collection.
+    Clears its locals, to avoid a reference cycle between the exception and this frame.
     """
     outside = escaping(error)
     if outside is None:
@@ -78,9 +77,9 @@ def reraise_fatal(error: BaseException) -> None:
 
 
 def is_silent(error: BaseException, *also: type[BaseException]) -> bool:
-    """Whether nothing in ``error`` is worth a line in a log when the work that raised it was given up.
+    """Return whether an exception from abandoned work needs no log line.
 
-    That is true of cancellation, of GeneratorExit, of what is for the program, and of the kinds in ``also``.
+    True if it consists only of cancellation, GeneratorExit, KeyboardInterrupt, SystemExit and the types in ``also``.
     """
     kinds = (anyio.get_cancelled_exc_class(), GeneratorExit, KeyboardInterrupt, SystemExit, *also)
     return all(isinstance(leaf, kinds) for leaf in _leaves(error))
@@ -95,9 +94,9 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def raised_by(function: Callable[[], object]) -> BaseException | None:
-    """Return what ``function()`` raises: the way out of a worker thread.
+    """Call ``function()`` and return its exception, or None. For use in worker threads.
 
-    A GeneratorExit that asyncio's future brings from there would close the coroutines that wait for it, one by one.
+    A GeneratorExit raised through an asyncio future would close the coroutines that await it.
     """
     try:
         function()
@@ -107,17 +106,16 @@ def raised_by(function: Callable[[], object]) -> BaseException | None:
 
 
 async def close_iterator(iterator: object, whose: str) -> None:
-    """Close an async generator of a user's in the task that has run it; no effect on other iterators.
+    """Close a user's async generator in the task that ran it. No effect on other iterators.
 
-    Closing throws GeneratorExit at the ``yield`` where the generator waits; a task group around that ``yield`` hands it
-    on in an exception group, which is as good an end. What else the generator raises is logged, with ``whose`` it is:
-    there is nobody left to be told. Raises only what :func:`escaping` lets through.
+    A GeneratorExit, also one wrapped by a task group around the ``yield``, is a normal end. Other exceptions are logged
+    with the description ``whose``, and only fatal ones propagate.
     """
     if not isasyncgen(iterator):
         return
     try:
         await iterator.aclose()
-    except BaseException as error:  # noqa: BLE001 - the reason is above
+    except BaseException as error:  # noqa: BLE001 - user code
         if not is_silent(error):
             _log.error("closing %s failed", whose, exc_info=True)
         reraise_fatal(error)

@@ -1,7 +1,6 @@
-"""What every record passes before it is logged: nothing that a peer says begins a line, or is obeyed by a terminal, and
-no credentials are in it.
+"""A log filter that prevents log injection and redacts credentials.
 
-It stands at the loggers themselves, so it holds for all handlers and formats, and no line of code has to think of it.
+It is attached to the package's loggers, so it applies to every handler and format.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 
 
 HIDDEN: Final = "***"
-"""What stands in the place of a secret."""
+"""The replacement for a secret."""
 _SECRET: Final = re.compile(
     r"(?P<scheme>\b[a-z][a-z0-9+.-]*://)[^\s/?#]*@"  # the user and the password of a URL
     r"|(?P<kind>\b(?:bearer|basic) +)[^\s'\"]{5,}[\w.~+/=-]"  # RFC 9110 §11.4, and tokens with ``:`` or ``|``
@@ -45,19 +44,19 @@ LOGGERS: Final = (
     "orbit_net.server",
     "orbit_net.transactions",
 )
-"""All that the package logs to: a filter holds for the records of its own logger, and not for those below it."""
+"""Every logger of the package. Each needs the filter, because child loggers do not inherit filters."""
 _HANDLER_WAIT: Final = 0.05
 """Seconds after which a logging handler that another thread is using counts as locked."""
 
 
 class PrintableRecords(logging.Filter):
-    """Lets every record through, with its message, its extra fields and its traceback printable and without secrets."""
+    """Escapes control characters and redacts secrets in a record's message, extra fields and traceback."""
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Change what is not printable. Most records are, and stay as they are."""
+        """Sanitize the record in place. Never drops it."""
         try:
             message = record.getMessage()
-        except Exception:  # noqa: BLE001 - the handler comes to the same, and says so as logging always does
+        except Exception:  # noqa: BLE001 - the handler hits the same error and reports it
             return True
         if (clean := _clean(message)) is not message:
             record.msg, record.args = clean, None
@@ -70,7 +69,7 @@ class PrintableRecords(logging.Filter):
 
 
 def filter_logs() -> None:
-    """Put the filter before all loggers of the package, once."""
+    """Attach the filter to all loggers of the package. Call it once."""
     records = PrintableRecords()
     for name in LOGGERS:
         logging.getLogger(name).addFilter(records)
@@ -111,7 +110,7 @@ def without_secrets(text: str) -> str:
     if _SECRET.search(text) is None:
         return text
     hidden = _SECRET.sub(_hide, without_keys(text))
-    return text if hidden == text else hidden  # a target that was hidden before is logged as it is
+    return text if hidden == text else hidden  # the same object if it was already redacted
 
 
 def _hide(found: re.Match[str]) -> str:
@@ -124,19 +123,19 @@ def _clean(text: str) -> str:
 
 
 def _traceback(error: BaseException) -> str | None:
-    """Return the traceback if an exception in it says what is not to be read; None leaves it to the formatter."""
+    """Return a sanitized traceback, or None if the formatter's own needs no change."""
     said = {text for one in _chain(error) for text in _texts(one) if not text.isprintable() or _SECRET.search(text)}
     if not said:
         return None
     trace = "".join(traceback.format_exception(error)).removesuffix("\n")
     for text in sorted(said, key=len, reverse=True):
-        # Errors of many lines are to be read as such; but none of the lines looks like one of the log.
+        # Keep multi-line errors readable, but indent them so that no line looks like a log record.
         trace = trace.replace(text, printable(text, "\n").replace("\n", "\n    "))
     return without_secrets(printable(trace, "\n\t"))
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exception and all that its traceback tells of."""
+    """Yield the exception, its causes and contexts, and the members of groups."""
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
     while waiting:
@@ -154,5 +153,5 @@ def _texts(error: BaseException) -> Iterator[str]:
     for said in (error, *getattr(error, "__notes__", ())):
         try:
             yield str(said)
-        except Exception:  # noqa: BLE001 - traceback says that there is no text
+        except Exception:  # noqa: BLE001 - traceback prints a placeholder
             continue

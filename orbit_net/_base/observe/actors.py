@@ -1,4 +1,4 @@
-"""The events of actors."""
+"""Observer events of actors."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ if TYPE_CHECKING:
 
 
 invocation_numbers: Final = count(1)
-"""The numbers of the invocations of this process, on both sides."""
+"""The source of process-wide invocation IDs, for clients and servers."""
 
 
 @set_module("orbit_net.observe")
 @event
 class ActorActivated(Occurrence):
-    """An actor has come to life: its ``on_activate`` has run.
+    """An actor was activated: its ``on_activate`` has run.
 
-    ``reference`` is the :class:`~orbit_net.model.AddressableReference` here and in all events of actors.
+    In all actor events, ``reference`` is an :class:`~orbit_net.model.AddressableReference`.
     """
 
     topics: ClassVar = ("actors",)
@@ -31,7 +31,7 @@ class ActorActivated(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ActorDeactivated(Occurrence):
-    """An actor that was activated is gone, however that came about."""
+    """An active actor was deactivated, for any reason."""
 
     topics: ClassVar = ("actors",)
     reference: Any
@@ -40,11 +40,11 @@ class ActorDeactivated(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationStarted(Occurrence):
-    """An invocation begins: at the client in the task of its caller, at the server in that of the actor, at its turn.
+    """An invocation started. Emitted in the caller's task on the client, and at the actor's turn on the server.
 
-    ``invocation`` is its number in this process, which its end has too; caller and actor have one each. What a client
-    appends to ``fields``, pairs of ASCII text such as ``("traceparent", "00-…")``, the server is told, on whatever way
-    the invocation comes to its actor: at most 16, of 4,096 characters together.
+    ``invocation`` is a process-wide ID that the matching :class:`InvocationEnded` repeats; each side has its own. ASCII
+    pairs that a client's observer appends to ``fields``, such as ``("traceparent", "00-…")``, are propagated to the
+    server: at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("actors",)
@@ -58,10 +58,9 @@ class InvocationStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationEnded(Occurrence):
-    """An invocation is over: told once for each :class:`InvocationStarted`.
+    """An invocation finished. Emitted once for each :class:`InvocationStarted`.
 
-    ``outcome`` is ``value``, ``failure`` where the method has failed, or the name of the exception that the caller
-    gets.
+    ``outcome`` is ``value``, ``failure`` if the method raised, or the name of the exception that the caller gets.
     """
 
     topics: ClassVar = ("actors",)
@@ -76,7 +75,7 @@ class InvocationEnded(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationRefused(Occurrence):
-    """An invocation has reached the node of its actor, and is not run: there is no such method, or no room."""
+    """The actor's node rejected an invocation without running it: the method is unknown, or there is no capacity."""
 
     topics: ClassVar = ("actors",)
     reference: Any
@@ -87,9 +86,9 @@ class InvocationRefused(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationRetried(Occurrence):
-    """A caller has asked for an invocation ``attempts`` times, none has reached the actor, and it asks again.
+    """The caller retries an invocation after ``attempts`` attempts that did not reach the actor.
 
-    Told in the task of the caller, after the :class:`InvocationStarted` of the same invocation.
+    Emitted in the caller's task, after the invocation's :class:`InvocationStarted`.
     """
 
     topics: ClassVar = ("actors",)
@@ -102,9 +101,9 @@ class InvocationRetried(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationRerouted(Occurrence):
-    """A node has an invocation for an actor that lives on another one, and sends it on.
+    """A node forwarded an invocation to the node ``target``, which hosts the actor.
 
-    ``fields`` are those of its :class:`InvocationStarted` at the client.
+    ``fields`` are those of the client's :class:`InvocationStarted`.
     """
 
     topics: ClassVar = ("actors",)

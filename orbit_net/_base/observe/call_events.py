@@ -1,4 +1,4 @@
-"""The events of calls, made of their records for those who observe events."""
+"""The adapter that turns call records into observer events."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class CallEvents(CallObserver):
-    """Tells ``audience`` of one call. Nothing is made that nobody wants."""
+    """Emits the events of one call to ``audience``. Events without a subscriber are not created."""
 
     __slots__ = ("_audience", "_method", "_number", "_side", "_target")
 
@@ -36,50 +36,50 @@ class CallEvents(CallObserver):
         self._target = call.target
         if audience[MessageSent] or audience[MessageReceived]:
             call.tells = True
-        # First of all: who is told that a call begins is told its end, though another one ends the program now.
+        # Register first: an observer that sees the start must see the end, even if another one raises SystemExit.
         call.observers.append(self)
         if audience[CallStarted]:
             facts = self._number, self._side, self._method, self._target, call.fields, call.registered
             audience.tell(CallStarted(*facts))
 
     def delayed(self) -> None:
-        """Tell of the wait for a stream."""
+        """Emit :class:`PickDelayed`."""
         self._audience.tell(PickDelayed(self._number, self._target))
 
     def retried(self, delay: float, status: Status) -> None:
-        """Tell of a failed attempt."""
+        """Emit :class:`RetryScheduled`."""
         self._audience.tell(RetryScheduled(self._number, self._method, delay, status))
 
     def attempt_begun(self, attempt: AttemptRecord) -> None:
-        """Tell that an attempt begins."""
+        """Emit :class:`AttemptStarted`."""
         if self._audience[AttemptStarted]:
             facts = attempt.number, attempt.previous, attempt.transparent, attempt.peer, attempt.fields
             self._audience.tell(AttemptStarted(self._number, *facts))
 
     def attempt_ended(self, attempt: AttemptRecord) -> None:
-        """Tell that an attempt is over."""
+        """Emit :class:`AttemptEnded`."""
         if self._audience[AttemptEnded]:
             facts = attempt.status, attempt.seconds, attempt.sent_bytes, attempt.received_bytes
             self._audience.tell(AttemptEnded(self._number, attempt.number, self._method, self._target, *facts))
 
     def message_sent(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
-        """Tell of a message."""
+        """Emit :class:`MessageSent`."""
         if self._audience[MessageSent]:
             facts = self._number, self._side, attempt.number, attempt.sent, size, compressed_size
             self._audience.tell(MessageSent(*facts))
 
     def message_received(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
-        """Tell of a message."""
+        """Emit :class:`MessageReceived`."""
         if self._audience[MessageReceived]:
             facts = self._number, self._side, attempt.number, attempt.received, size, compressed_size
             self._audience.tell(MessageReceived(*facts))
 
     def ended(self, call: CallRecord) -> None:
-        """Tell the end."""
+        """Emit :class:`CallEnded`, after the end of the last attempt."""
         try:
             if call.last is not None:
                 self.attempt_ended(call.last)
-        finally:  # whatever that was: who knows of a beginning is told the end
+        finally:  # every CallStarted gets its CallEnded
             if self._audience[CallEnded]:
                 attempts = 1 if self._side == "server" else len(call.attempts)
                 how = call.peer, call.status, call.message, call.seconds, attempts

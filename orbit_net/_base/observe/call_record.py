@@ -1,8 +1,8 @@
-"""What metrics and traces are told of calls: one record of each, which the call fills as it goes on.
+"""Call records: the low-overhead interface through which metrics and traces observe calls.
 
-An event for each step costs more than most steps. So whoever observes every call is asked once, when it begins, gives
-an observer for it if he wants to know more, and reads at its end what the call has kept. Events are made of the same
-(:mod:`orbit_net._base.observe.call_events`), for those who ask for them.
+An event object for each step would cost more than most steps. Instead, a subscriber is offered each call when it
+starts, may attach a :class:`CallObserver`, and reads the record at the end. :mod:`orbit_net._base.observe.call_events`
+builds events on top of this.
 """
 
 from __future__ import annotations
@@ -26,13 +26,12 @@ _failing: Final[dict[type[Any], LogRateLimiter]] = {}
 
 
 class AttemptRecord(Protocol):
-    """One attempt of a call. At a server the call is its only one.
+    """One attempt of a call. On a server, the call is its own single attempt.
 
-    ``number`` counts from 1; ``previous``, ``transparent`` and ``peer`` are those of
-    :class:`~orbit_net.observe.AttemptStarted`. ``waited``: how long after the failure that it follows it has begun;
-    None for the first one and for hedges. What is appended to ``fields`` when it begins is sent with it. The bytes of
-    messages are counted as they were compressed, and the messages where somebody hears of them. ``status`` and
-    ``seconds`` are there at its end.
+    ``number`` counts from 1. ``previous``, ``transparent`` and ``peer`` are as in
+    :class:`~orbit_net.observe.AttemptStarted`. ``waited`` is the delay since the preceding failure, None for first
+    attempts and hedges. Headers appended to ``fields`` at the start are sent. Byte counts are of compressed messages;
+    messages are counted only if the call's ``tells`` is set. ``status`` and ``seconds`` are set at the end.
     """
 
     number: int
@@ -50,11 +49,11 @@ class AttemptRecord(Protocol):
 
 
 class CallRecord(Protocol):
-    """One call, at a client or at a server.
+    """One call, on a client or a server.
 
-    When it begins, append to ``observers`` who is to be told the rest; set ``tells`` if he wants to hear of messages,
-    too; and have a client send more header fields with each attempt: those in ``added``, as they are. What stands below
-    the properties is there at the end.
+    At its start, a subscriber may append to ``observers``, set ``tells`` to be notified of each message, and on a
+    client set ``added`` to header fields that every attempt sends. ``status`` and the attributes after it are set at
+    the end.
     """
 
     side: Side
@@ -64,31 +63,31 @@ class CallRecord(Protocol):
 
     @property
     def method(self) -> str:
-        """Its path."""
+        """The method path."""
 
     @property
     def target(self) -> str:
-        """That of the channel; "" at a server."""
+        """The channel's target; "" on a server."""
 
     @property
     def fields(self) -> Sequence[tuple[bytes, bytes]]:
-        """The header fields of the request, at a server."""
+        """The request's header fields, on a server."""
 
     @property
     def registered(self) -> bool:
-        """Whether the method is one of few, as in :class:`~orbit_net.observe.CallStarted`."""
+        """Whether the method name is safe as a metric label; see :class:`~orbit_net.observe.CallStarted`."""
 
     @property
     def peer(self) -> Any:
-        """The other end: at a client that of the last attempt, None without one."""
+        """The peer. On a client that of the last attempt, or None without one."""
 
     @property
     def attempts(self) -> Sequence[AttemptRecord]:
-        """Those of a client's call, at its end; none at a server."""
+        """The attempts of a finished client call; empty on a server."""
 
     @property
     def last(self) -> AttemptRecord | None:
-        """The only attempt, if the call has ended by it: it is told of with the call, and not apart."""
+        """The only attempt, if it ended the call. It is then reported with the call instead of separately."""
 
     status: Status
     message: str | None
@@ -98,7 +97,7 @@ class CallRecord(Protocol):
 
 
 class CallObserver:
-    """Is told what becomes of the calls in whose ``observers`` it is: of one, or of many. None of it may block."""
+    """Callbacks for the calls whose ``observers`` contain this object. They must not block."""
 
     __slots__ = ()
 
@@ -112,34 +111,34 @@ class CallObserver:
         """The headers of an attempt are about to be sent. Client only, as :meth:`attempt_ended`."""
 
     def attempt_ended(self, attempt: AttemptRecord, /) -> None:
-        """An attempt is over, and is not the ``last`` of its call."""
+        """An attempt has ended, other than the ``last`` of its call."""
 
     def message_sent(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
         """A message was queued, and counted."""
 
     def message_received(self, attempt: AttemptRecord, size: int, compressed_size: int) -> None:
-        """A message was taken, and counted."""
+        """A message was consumed, and counted."""
 
     def ended(self, call: CallRecord, /) -> None:
-        """The call is over."""
+        """The call has ended."""
 
 
 def log_failure(gate: LogRateLimiter, observer: object, what: str, error: BaseException) -> None:
-    """Log what an observer has raised on ``what``, if ``gate`` is open; raise what has to pass."""
+    """Log an observer's exception, rate-limited by ``gate``. Fatal exceptions propagate."""
     reraise_fatal(error)
     failures = gate.count(monotonic())
     if failures:
-        text = "the observer %r failed on %s; times since this was last said: %d"
+        text = "the observer %r failed on %s (%d failures since the last report)"
         _log.error(text, observer, what, failures, exc_info=error)
 
 
 def failed(observer: object, error: BaseException) -> None:
-    """Log what an observer has raised, now and then; raise what :mod:`orbit_net._base.aio.user_errors` lets through."""
+    """Log a call observer's exception, rate-limited per class. Fatal exceptions propagate."""
     log_failure(_failing.setdefault(type(observer), LogRateLimiter(OUTAGE)), observer, "a call", error)
 
 
 def fatal(observer: object, error: BaseException) -> BaseException | None:
-    """Log what an observer has raised, and return what :func:`failed` would raise."""
+    """Like :func:`failed`, but return a fatal exception instead of raising it."""
     try:
         failed(observer, error)
     except BaseException as last:  # noqa: BLE001 - the caller raises it

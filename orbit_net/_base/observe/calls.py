@@ -1,4 +1,4 @@
-"""The events of calls."""
+"""Observer events of gRPC calls."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ if TYPE_CHECKING:
 
 
 call_numbers: Final = count(1)
-"""The numbers of the calls of this process, on both sides."""
+"""The source of process-wide call IDs, for clients and servers."""
 
 
 @set_module("orbit_net.observe")
 @event
 class CallStarted(Occurrence):
-    """A call begins: at the client in the task of its caller, at the server in that of its handler.
+    """A call started. Emitted in the caller's task on a client, and in the handler's task on a server.
 
-    ``call`` is its number in this process, which all its events have. At a client ``target`` is that of the channel. At
-    a server ``fields`` are the header fields of the request, as pairs of bytes; a context variable that is set now is
-    seen by the handler. ``registered``: the method is one of few, so that its name may be that of a metric: at a server
-    it exists, at a client it is among the first 1,024 that this process has called.
+    ``call`` is a process-wide ID that all its events repeat. On a client, ``target`` is the channel's. On a server,
+    ``fields`` are the request's headers as pairs of bytes, and the handler sees context variables that the observer
+    sets. ``registered`` means that the method name is safe as a metric label: on a server the method exists, and on a
+    client it is among the first 1,024 that the process has called.
     """
 
     topics: ClassVar = ("calls",)
@@ -43,11 +43,11 @@ class CallStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class AttemptStarted(Occurrence):
-    """The headers of a client's call are about to be sent: for the first time, for a retry or for a hedge.
+    """A client is about to send the headers of an attempt: the first one, a retry or a hedge.
 
-    ``attempt`` counts from 1, in each call. ``previous_attempts`` is what the server is told, which leaves out
-    ``transparent`` ones: sent again because no server has seen them. ``peer`` is the :class:`~orbit_net.net.Peer`.
-    Append header fields to ``fields``, pairs of bytes such as ``(b"traceparent", b"00-…")``: they are sent too.
+    ``attempt`` counts from 1 in each call. ``previous_attempts`` is the count sent to the server, which excludes
+    ``transparent`` retries (of attempts that no server processed). ``peer`` is a :class:`~orbit_net.net.Peer`. Pairs of
+    bytes appended to ``fields``, such as ``(b"traceparent", b"00-…")``, are sent as headers.
     """
 
     topics: ClassVar = ("calls",)
@@ -62,7 +62,7 @@ class AttemptStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PickDelayed(Occurrence):
-    """A client's call waits for its first stream: there is no connection yet, or none with room."""
+    """A client call is queued for its first stream, because no connection is ready or has a free stream."""
 
     topics: ClassVar = ("calls",)
     call: int
@@ -101,7 +101,7 @@ class MessageSent(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class MessageReceived(Occurrence):
-    """A message was taken by the caller or the handler; ``size`` is that after decompression."""
+    """The caller or handler consumed a message. ``size`` is its size after decompression."""
 
     topics: ClassVar = ("calls",)
     call: int
@@ -115,10 +115,7 @@ class MessageReceived(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class AttemptEnded(Occurrence):
-    """An attempt of a client's call is over; CANCELLED if it was not wanted any more.
-
-    The sizes are those of all its messages, as they were compressed.
-    """
+    """An attempt of a client call ended; with CANCELLED if it was abandoned. Byte counts are after compression."""
 
     topics: ClassVar = ("calls",)
     call: int
@@ -134,11 +131,11 @@ class AttemptEnded(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class CallEnded(Occurrence):
-    """A call is over, and was let go: told once for each :class:`CallStarted`, whatever became of the call.
+    """A call ended and was released. Emitted exactly once for each :class:`CallStarted`.
 
-    At a client ``seconds`` end when the caller was told the status, ``peer`` is that of the last attempt, None without
-    one, and the sizes are the sums over all attempts; ``attempts`` may be 0. ``message`` is the text of the status.
-    ``registered`` is that of the beginning.
+    On a client, ``seconds`` runs until the caller got the status, ``peer`` is that of the last attempt (None if
+    ``attempts`` is 0), and byte counts are summed over all attempts. ``message`` is the status message, and
+    ``registered`` is as in :class:`CallStarted`.
     """
 
     topics: ClassVar = ("calls",)

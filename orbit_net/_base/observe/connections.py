@@ -1,4 +1,4 @@
-"""The events of connections, and of what stands between them and calls."""
+"""Observer events of connections, load balancing and connection pools."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 @set_module("orbit_net.observe")
 @event
 class ConnectionOpened(Occurrence):
-    """A connection is ready for calls: at a client the server has sent its SETTINGS, at a server TLS is agreed on.
+    """A connection is ready: a client has received the server's SETTINGS, or a server has completed TLS.
 
-    ``target`` is where a client connects to, the endpoint where there are several; "" at a server. ``peer`` is the
+    ``target`` is the endpoint that a client connected to, and "" on a server. ``peer`` is a
     :class:`~orbit_net.net.Peer`.
     """
 
@@ -29,7 +29,7 @@ class ConnectionOpened(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ConnectionRefused(Occurrence):
-    """No connection has come about: an attempt of a client has failed, or a server has turned a client away."""
+    """A client's connection attempt failed, or a server rejected a connection."""
 
     topics: ClassVar = ("connections",)
     side: Side
@@ -41,7 +41,7 @@ class ConnectionRefused(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ConnectionLost(Occurrence):
-    """A connection that was opened has ended otherwise than was agreed."""
+    """An open connection ended with an error."""
 
     topics: ClassVar = ("connections",)
     side: Side
@@ -53,7 +53,7 @@ class ConnectionLost(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ConnectionDrained(Occurrence):
-    """A connection that was opened has ended in order: it was idle or too old, or one side has closed it."""
+    """An open connection closed gracefully: it was idle or reached its maximum age, or one side closed it."""
 
     topics: ClassVar = ("connections",)
     side: Side
@@ -64,9 +64,9 @@ class ConnectionDrained(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SubchannelChanged(Occurrence):
-    """The connection to one endpoint has another state, told as the values of :class:`~orbit_net.client.Connectivity`.
+    """A subchannel changed state. ``before`` and ``after`` are values of :class:`~orbit_net.client.Connectivity`.
 
-    ``address`` is that of the last connection, where the endpoint has several; "" where it has one.
+    ``address`` is that of the last connection if the endpoint has several addresses, else "".
     """
 
     topics: ClassVar = ("connections",)
@@ -79,10 +79,11 @@ class SubchannelChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class WeightsUpdated(Occurrence):
-    """Weighted round robin has weighed the connected servers of a channel anew, by the load that they report.
+    """Weighted round robin recomputed the weights of a channel's endpoints from their load reports.
 
-    ``weights`` are calls a second for a whole server; 0 of those that have reported too short a time ago, or never
-    (``early``), or too long ago (``stale``). With less than two others, all get as many calls (``fallback``).
+    ``weights`` are calls per second at full utilization. They are 0 for the ``early`` endpoints, which are in their
+    blackout period or have not reported, and for the ``stale`` ones, whose report has expired. With fewer than two
+    usable weights, all endpoints get equal shares (``fallback``).
     """
 
     topics: ClassVar = ("connections",)
@@ -96,7 +97,7 @@ class WeightsUpdated(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class OutlierEjected(Occurrence):
-    """Outlier detection leaves a server of a channel out for a while: it fails more than the others.
+    """Outlier detection temporarily ejected an endpoint that fails more often than the others.
 
     ``rule`` is ``success_rate`` or ``failure_percentage`` (gRFC A50).
     """
@@ -110,9 +111,9 @@ class OutlierEjected(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class OutlierSpared(Occurrence):
-    """Outlier detection has found a server that fails more than the others, and goes on using it.
+    """Outlier detection found an outlier but did not eject it. Also named ``OutlierEjectionSkipped``.
 
-    ``reason``: ``enforcement``, where the settings leave out a part of them only, or ``limit``, where too many are out.
+    ``reason`` is ``enforcement`` (the enforcement percentage) or ``limit`` (the maximum ejection percentage).
     """
 
     topics: ClassVar = ("connections",)
@@ -125,7 +126,7 @@ class OutlierSpared(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class OutlierReturned(Occurrence):
-    """A server that was left out gets calls again, or is none of the channel's any more."""
+    """An ejected endpoint gets calls again, or was removed from the channel. Also named ``OutlierUnejected``."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -135,7 +136,7 @@ class OutlierReturned(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class BreakerMoved(Occurrence):
-    """The circuit breaker of an endpoint of a pool is ``closed``, ``open`` or ``half-open`` now."""
+    """A pool's circuit breaker became ``closed``, ``open`` or ``half-open``. Also named ``BreakerStateChanged``."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -146,7 +147,7 @@ class BreakerMoved(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PoolConnectionOpened(Occurrence):
-    """A pool has made a connection to an endpoint."""
+    """A pool opened a connection to an endpoint."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -155,7 +156,7 @@ class PoolConnectionOpened(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PoolConnectionReused(Occurrence):
-    """A pool has put a call on a connection that was there."""
+    """A pool assigned a call to an existing connection."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -173,9 +174,9 @@ class PoolConnectionClosed(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ServerLoad(Occurrence):
-    """A server has measured how busy it is, to tell its clients: :class:`~orbit_net.load.LoadMetrics`.
+    """A server's :class:`~orbit_net.load.LoadMetrics` measured its load.
 
-    The utilizations are fractions, of which 1 is all; those that are not known are 0.
+    Utilizations are fractions, where 1 is full use. Unknown ones are 0.
     """
 
     topics: ClassVar = ("connections",)
@@ -184,3 +185,8 @@ class ServerLoad(Occurrence):
     memory_utilization: float
     calls_per_second: float
     errors_per_second: float
+
+
+BreakerStateChanged = BreakerMoved
+OutlierEjectionSkipped = OutlierSpared
+OutlierUnejected = OutlierReturned

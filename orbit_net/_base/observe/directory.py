@@ -1,4 +1,4 @@
-"""The events of directories."""
+"""Observer events of the actor directory."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from orbit_net._base.observe.event import Occurrence, event
 from orbit_net._base.public import set_module
 
 search_numbers: Final = count(1)
-"""The numbers of the searches of this process."""
+"""The source of process-wide lookup IDs."""
 
 
 @set_module("orbit_net.observe")
 @event
 class NodeChanged(Occurrence):
-    """A directory has heard that a node has another status, such as ``ACTIVE`` or ``STOPPED``."""
+    """The directory saw a node's status change, for example to ``ACTIVE`` or ``STOPPED``."""
 
     topics: ClassVar = ("directory",)
     node: str
@@ -25,7 +25,7 @@ class NodeChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class OwnerChanged(Occurrence):
-    """An actor was not where the directory had it; ``after`` is the node that has it, None where that is not known."""
+    """An actor was not on the node that the directory had cached. ``after`` is its owner, or None if unknown."""
 
     topics: ClassVar = ("directory",)
     reference: Any
@@ -36,10 +36,10 @@ class OwnerChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SearchStarted(Occurrence):
-    """A node has an invocation for an actor that it does not know, and asks its directory, in a task of its own.
+    """A node started a directory lookup of an actor's owner, in a new task. Also named ``LookupStarted``.
 
-    ``search`` is the number of that in this process, which its end has too; ``fields`` are those of the
-    :class:`InvocationStarted` at the client, of the first invocation that waits.
+    ``search`` is a process-wide ID that the matching :class:`SearchEnded` repeats. ``fields`` are those of the client's
+    :class:`InvocationStarted` for the first waiting invocation.
     """
 
     topics: ClassVar = ("directory",)
@@ -51,9 +51,9 @@ class SearchStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SearchEnded(Occurrence):
-    """The directory has answered: told once for each :class:`SearchStarted`, in the same task.
+    """A directory lookup finished, in the task of its :class:`SearchStarted`. Also named ``LookupEnded``.
 
-    ``outcome`` is the node that has the actor, or the name of the exception that was raised.
+    ``outcome`` is the owning node, or the name of the exception that was raised.
     """
 
     topics: ClassVar = ("directory",)
@@ -61,3 +61,7 @@ class SearchEnded(Occurrence):
     reference: Any
     seconds: float
     outcome: str
+
+
+LookupEnded = SearchEnded
+LookupStarted = SearchStarted

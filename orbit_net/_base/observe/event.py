@@ -1,4 +1,4 @@
-"""What all events have in common."""
+"""The base class and the decorator of observer events."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ Kind = TypeVar("Kind")
 
 @set_module("orbit_net.observe")
 class Occurrence:
-    """Something that has happened: a dataclass that is not to be changed. Times are in seconds, sizes in bytes.
+    """The base class of observer events, also named ``Event``. Events are dataclasses; do not modify them.
 
-    ``topics`` are those that have to be observed for it to be told: all of them, for whoever asks for this class.
+    Times are in seconds and sizes in bytes. ``topics`` are the topics that subscribing to the class enables.
     """
 
     __slots__ = ()
@@ -24,8 +24,11 @@ class Occurrence:
 
 @dataclass_transform(frozen_default=True)
 def event(kind: type[Kind]) -> type[Kind]:
-    """Make a dataclass of an event, with slots; for type checkers it is frozen.
+    """Make an event class a slotted dataclass that type checkers treat as frozen.
 
-    At run time it is not: to make one of thirteen fields took 2.6 µs then, and takes 0.4 µs so, and each call has some.
+    It is not frozen at run time, which would make creating events several times slower.
     """
     return dataclass(slots=True)(kind)
+
+
+Event = Occurrence

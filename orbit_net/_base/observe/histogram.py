@@ -1,4 +1,4 @@
-"""How values spread: the buckets of gRPC's metrics, for whoever counts."""
+"""A histogram, and the bucket boundaries of gRPC's metrics."""
 
 from __future__ import annotations
 
@@ -10,16 +10,13 @@ LATENCIES: Final = (
     *(0.013, 0.016, 0.02, 0.025, 0.03, 0.04, 0.05, 0.065, 0.08, 0.1, 0.13, 0.16, 0.2, 0.25, 0.3, 0.4, 0.5, 0.65, 0.8),
     *(1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0),
 )
-"""Seconds up to which the buckets of a duration go (gRFC A66, "Units")."""
+"""Upper bounds in seconds of the latency buckets (gRFC A66, "Units")."""
 SIZES: Final = (0, *(1_024 << shift for shift in (0, 1, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20, 22)))
-"""Bytes up to which the buckets of a size go (the same)."""
+"""Upper bounds in bytes of the size buckets (gRFC A66, "Units")."""
 
 
 class Histogram:
-    """How many values there were up to each of ``bounds``, and above; and their sum.
-
-    Threads that record into the same one need a lock.
-    """
+    """Counts per bucket and the sum of all values. The last bucket is above all ``bounds``. Not thread-safe."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -30,6 +27,6 @@ class Histogram:
 
     def record(self, value: float) -> None:
         """Count ``value``."""
-        place = bisect_left(self.bounds, value)
-        self.counts[place] += 1
+        index = bisect_left(self.bounds, value)
+        self.counts[index] += 1
         self.total += value

@@ -1,4 +1,4 @@
-"""Who observes, and how they are told."""
+"""Registration of observers and dispatch of events to them."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ if TYPE_CHECKING:
 
 
 _open: list[Observation] = []
-_asked: list[CallObservation] = []
+_call_observations: list[CallObservation] = []
 _changing: Final = fork_safe_lock()
-"""Taken by one thread more than once where the collector ends a call, whose observer then comes or goes."""
+"""Reentrant: garbage collection may end a call whose observer then subscribes or unsubscribes."""
 
 
 @set_module("orbit_net.observe")
 class Observer(Protocol):
-    """What is told of events: any function of one argument.
+    """A function that receives events.
 
-    It is called where the thing happens, before anything else does: it must not block. What it raises is logged, once
-    a minute, and changes nothing for those who made it happen.
+    It is called synchronously where the event occurs, and must not block. Its exceptions are logged, at most once a
+    minute, and do not affect the observed operation.
     """
 
     def __call__(self, event: Any, /) -> object:
-        """Take notice of ``event``."""
+        """Handle ``event``."""
 
 
 def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
-    """Call ``observer`` with each event of one of ``kinds`` from now on, whoever causes it in this process.
+    """Call ``observer`` with every event of the given classes in this process, or with all events if none is given.
 
-    Without ``kinds`` it is told of every event. It hears of the calls that begin from now on, and of these to their
-    end, until :meth:`Observation.close`. Raises :class:`~orbit_net.errors.ConfigurationError` for what cannot be
-    called, or would have to be awaited, and for a kind that is no event.
+    It receives the events of calls that start from now on, until :meth:`Observation.close`. Raises
+    :class:`~orbit_net.errors.ConfigurationError` if ``observer`` is not a plain function or a kind is not an event
+    class.
 
     Example::
 
@@ -60,41 +60,41 @@ def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
     observation = Observation(observer, kinds or (Occurrence,))
     with _changing:
         _open.append(observation)
-        _announce()
+        _publish()
     return observation
 
 
 def observe_calls(begin: Callable[[CallRecord], object]) -> CallObservation:
-    """Call ``begin(call)`` at the beginning of each call: for those to whom an event for each step is too much.
+    """Call ``begin(record)`` at the start of each call. Cheaper than events.
 
-    It may append a :class:`~orbit_net._base.observe.call_record.CallObserver` to the ``observers`` of the call.
+    ``begin`` may append a :class:`~orbit_net._base.observe.call_record.CallObserver` to ``record.observers``.
     """
     observation = CallObservation(begin)
     with _changing:
-        _asked.append(observation)
-        _announce()
+        _call_observations.append(observation)
+        _publish()
     return observation
 
 
-def _announce() -> None:
-    """Let the core know who observes which topic."""
+def _publish() -> None:
+    """Publish the current subscribers of each topic in ``observed``."""
     for topic in Topics.__slots__:
         observations = tuple(one for one in _open if topic in one.topics)
         audience = Observers(observations) if observations else None
         if topic != "calls":
             setattr(observed, topic, audience)
         elif audience is None:
-            observed.calls = tuple(_asked) or None
+            observed.calls = tuple(_call_observations) or None
         else:
-            from orbit_net._base.observe.call_events import CallEvents  # noqa: PLC0415 - not for who observes other things
+            from orbit_net._base.observe.call_events import CallEvents  # noqa: PLC0415 - only needed for call events
 
-            # Behind the others: an observer that logs does it in the span that the call has by then.
-            observed.calls = (*_asked, CallObservation(partial(CallEvents, audience)))
+            # Last, so that an observer that logs runs inside the call's tracing span.
+            observed.calls = (*_call_observations, CallObservation(partial(CallEvents, audience)))
 
 
 @set_module("orbit_net.observe")
 class Observation:
-    """An observer that is told of events until :meth:`close`, or until the end of a ``with`` block."""
+    """A subscription to events. It lasts until :meth:`close` or the end of its ``with`` block."""
 
     __slots__ = ("_failing", "closed", "kinds", "observer")
 
@@ -106,22 +106,21 @@ class Observation:
 
     @property
     def topics(self) -> frozenset[str]:
-        """What has to be observed for its sake."""
+        """The topics that this subscription enables."""
         return frozenset(topic for kind in self.kinds for topic in kind.topics)
 
     def failed(self, event: Occurrence, error: BaseException) -> None:
-        """Log what the observer has raised, now and then; raise what :mod:`orbit_net._base.aio.user_errors` lets
-        through."""
+        """Log the observer's exception, rate-limited. Fatal exceptions propagate."""
         log_failure(self._failing, self.observer, type(event).__name__, error)
 
     def close(self) -> None:
-        """Tell the observer nothing more, not even the end of what it knows to have begun. May be called again."""
+        """Unsubscribe immediately, also from the end events of operations in progress. Idempotent."""
         self.closed = True
-        self.observer = _nobody  # an audience that was there when a connection began still has this
+        self.observer = _ignore  # open connections still reference this subscription
         with _changing:
             if self in _open:
                 _open.remove(self)
-                _announce()
+                _publish()
 
     def __enter__(self) -> Self:
         return self
@@ -136,12 +135,12 @@ class Observation:
         return f"<Observation of {kinds}, closed>" if self.closed else f"<Observation of {kinds} by {self.observer!r}>"
 
 
-def _nobody(event: Any, /) -> None:
-    """Take the place of an observer that has gone."""
+def _ignore(event: Any, /) -> None:
+    """Stand in for an unsubscribed observer."""
 
 
 class CallObservation:
-    """Who is asked at the beginning of each call, until :meth:`close`."""
+    """A subscription to call records. It lasts until :meth:`close`."""
 
     __slots__ = ("begin",)
 
@@ -149,24 +148,24 @@ class CallObservation:
         self.begin = begin
 
     def close(self) -> None:
-        """Ask no more. What observes a call already is told its end. May be called again."""
-        self.begin = _nobody  # a call that has arrived before, and begins now, still has this
+        """Unsubscribe from new calls. Observers that are attached to a call still see its end. Idempotent."""
+        self.begin = _ignore  # a call that has arrived but not started still references this subscription
         with _changing:
-            if self in _asked:
-                _asked.remove(self)
-                _announce()
+            if self in _call_observations:
+                _call_observations.remove(self)
+                _publish()
 
     def __repr__(self) -> str:
         return f"<CallObservation by {self.begin!r}>"
 
 
 class Observers(dict[type[Occurrence], tuple[Observation, ...]]):
-    """An :class:`Audience`: who wants to know of each class of events, as it is asked for."""
+    """An :class:`Audience`: maps each event class to its subscriptions, computed on first use."""
 
     __slots__ = ("_observations",)
 
     def __init__(self, observations: tuple[Observation, ...]) -> None:
-        # With something in it from the beginning: an audience is true.
+        # Never empty, so that an audience is truthy.
         super().__init__({Occurrence: observations})
         self._observations = observations
 
@@ -175,11 +174,11 @@ class Observers(dict[type[Occurrence], tuple[Observation, ...]]):
         return found
 
     def tell(self, event: Occurrence) -> None:
-        """Tell those who want to know of it, in the order in which they came."""
+        """Pass an event to its subscribers, in the order of subscription."""
         for observation in self[type(event)]:
             try:
                 observation.observer(event)
-            except BaseException as error:  # noqa: BLE001 - a user's code
+            except BaseException as error:  # noqa: BLE001 - user code
                 observation.failed(event, error)
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""The events of Raft."""
+"""Observer events of Raft."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from orbit_net._base.observe.event import Occurrence, event
 from orbit_net._base.public import set_module
 
 proposal_numbers: Final = count(1)
-"""The numbers of the proposals of this process."""
+"""The source of process-wide proposal IDs."""
 
 
 @set_module("orbit_net.observe")
 @event
 class RaftRoleChanged(Occurrence):
-    """A node has another role, term or leader; ``leader`` is None while it knows of none."""
+    """A node's role, term or leader changed. ``leader`` is None while it is unknown."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -27,7 +27,7 @@ class RaftRoleChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class RaftCommitted(Occurrence):
-    """A node knows that ``entries`` more are committed, up to ``index``."""
+    """A node's commit index advanced by ``entries``, to ``index``."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -38,7 +38,7 @@ class RaftCommitted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ApplyLag(Occurrence):
-    """The state machine of a node has applied entries, up to ``applied``; ``behind`` so many wait for it."""
+    """A node's state machine applied entries up to ``applied``; ``behind`` committed entries remain."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -49,11 +49,11 @@ class ApplyLag(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ProposalStarted(Occurrence):
-    """A command is proposed on a node, in the task of whoever does it.
+    """A command was proposed on a node. Emitted in the proposer's task.
 
-    ``proposal`` is its number in this process, which its end has too. What is appended to ``fields``, pairs of ASCII
-    text such as ``("traceparent", "00-…")``, each :class:`EntryPhase` of the command has, on whatever node: at most 16,
-    of 4,096 characters together.
+    ``proposal`` is a process-wide ID that the matching :class:`ProposalEnded` repeats. ASCII pairs appended to
+    ``fields``, such as ``("traceparent", "00-…")``, appear in the command's :class:`EntryPhase` events on every node:
+    at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("raft",)
@@ -65,12 +65,11 @@ class ProposalStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class EntryPhase(Occurrence):
-    """A node has come further with a command for which an observer has left ``fields``; nothing is told of others.
+    """A log entry completed a phase on a node. Emitted only for commands with ``fields``.
 
-    ``phase`` and ``seconds``: ``append`` since it was proposed, at the leader alone, until it is in the log; ``fsync``
-    since then, until the node's storage has it durable; ``commit`` since then too, until it is known that a majority
-    has it, and may be applied here; ``apply`` since that, until the state machine has taken it. A node that gets it by
-    a snapshot, or reads it from its disk after a restart, has no fields.
+    ``seconds`` depends on ``phase``: ``append`` (leader only) is from the proposal to the log; ``fsync`` from the
+    append to durable storage; ``commit`` from the append to the commit on this node; ``apply`` from the commit to the
+    state machine. Entries from a snapshot, or read from disk after a restart, have no fields.
     """
 
     topics: ClassVar = ("raft",)
@@ -84,7 +83,7 @@ class EntryPhase(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ProposalEnded(Occurrence):
-    """Whoever has proposed a command has an answer: ``applied``, or the name of the exception that was raised."""
+    """A proposal finished. ``outcome`` is ``applied``, or the name of the exception that was raised."""
 
     topics: ClassVar = ("raft",)
     proposal: int
@@ -96,7 +95,7 @@ class ProposalEnded(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SnapshotTaken(Occurrence):
-    """A node has stored a snapshot of its own state machine, of ``size`` bytes, and shortens its log."""
+    """A node stored a snapshot of ``size`` bytes of its state machine, and compacts its log."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -107,7 +106,7 @@ class SnapshotTaken(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SnapshotInstalled(Occurrence):
-    """A node has a snapshot of its leader, which takes the place of its state."""
+    """A node replaced its state with a snapshot from the leader."""
 
     topics: ClassVar = ("raft",)
     node: str

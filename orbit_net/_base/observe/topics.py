@@ -1,4 +1,4 @@
-"""What there is to observe, and whether anybody does: all that the core loads of this package."""
+"""The current subscribers of each event topic. The only observer module that unobserved programs load."""
 
 from __future__ import annotations
 
@@ -10,33 +10,31 @@ if TYPE_CHECKING:
 
 
 class Audience(Protocol):
-    """Who observes a topic at a moment: never changed, so that what has begun is told to the same to its end."""
+    """An immutable snapshot of a topic's subscribers, so that an operation's start and end reach the same ones."""
 
     def __getitem__(self, kind: type[Any], /) -> Sequence[object]:
-        """Return who wants to know of events of a class; where that is nobody, none need be made."""
+        """Return the subscribers of an event class. If there are none, the event need not be created."""
 
     def tell(self, event: Any) -> None:
-        """Tell those who want to know of ``event``, an :class:`~orbit_net.observe.Occurrence`."""
+        """Emit an :class:`~orbit_net.observe.Event` to its subscribers."""
 
 
 class CallAudience(Protocol):
-    """Who observes calls: each is asked by ``begin(call)``, with its record
-    (:mod:`orbit_net._base.observe.call_record`)."""
+    """A subscriber to call records: ``begin(record)`` is called at the start of each call."""
 
     begin: Callable[[Any], object]
 
 
 class Topics:
-    """Who observes each topic at the moment; None where nobody does.
-
-    Whoever has something to tell asks for one attribute, and goes on::
+    """The current subscribers of each topic, or None, so that an unobserved event costs one attribute read::
 
         audience = observed.connections
         if audience is not None:
             from orbit_net._base.observe.connections import ConnectionOpened
+
             audience.tell(ConnectionOpened(...))
 
-    Of ``calls`` they are told by records instead.
+    Subscribers of ``calls`` get records instead of events.
     """
 
     __slots__ = ("actors", "calls", "connections", "directory", "raft", "transactions")
@@ -55,10 +53,10 @@ class Topics:
 
 
 class Stopwatch:
-    """The clock by which observers are told how long calls take.
+    """The clock for the call durations that observers receive.
 
-    It is that of the process, and not of an event loop: each call is timed twice, and that in C. While time is virtual
-    (:func:`orbit_net.testing.virtual_time`) it is too.
+    It is ``time.monotonic``, which is cheaper than an event loop's clock. :func:`orbit_net.testing.virtual_time`
+    replaces it.
     """
 
     __slots__ = ("now",)
@@ -69,4 +67,4 @@ class Stopwatch:
 
 stopwatch: Final = Stopwatch()
 observed: Final = Topics()
-"""Those of the process."""
+"""The subscribers in this process."""

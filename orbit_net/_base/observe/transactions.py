@@ -1,4 +1,4 @@
-"""The events of transactions."""
+"""Observer events of transactions."""
 
 from __future__ import annotations
 
@@ -11,16 +11,15 @@ from orbit_net._base.public import set_module
 @set_module("orbit_net.observe")
 @event
 class TransactionPhase(Occurrence):
-    """A transaction has come further on one node; what is told is durable there.
+    """A transaction reached a phase on one node. Emitted once per step, after the step is durable there.
 
-    ``role`` and ``phase``: a ``coordinator`` tells of ``begin``, ``prepare``, ``decide`` and ``end``, and of
-    ``recover`` when it goes on after a restart; a ``participant`` of ``vote``, ``commit`` and ``abort`` for each of its
-    actors, and of ``recover`` when it is in doubt after a restart. ``outcome`` says how: ``yes`` or ``no`` of a vote,
-    the state otherwise, as ``committed``. ``participants`` are the actors that it is about. ``seconds`` are those since
-    the transaction has begun, by the clocks of its nodes. Each step is told once, however often it is ordered.
+    With the ``role`` ``coordinator``, ``phase`` is ``begin``, ``prepare``, ``decide``, ``end``, or ``recover`` after a
+    restart. With ``participant``, it is ``vote``, ``commit`` or ``abort`` for each actor, or ``recover`` if in doubt
+    after a restart. ``outcome`` is ``yes`` or ``no`` for a vote, else the state, such as ``committed``.
+    ``participants`` are the actors concerned, and ``seconds`` is the transaction's age by its nodes' clocks.
 
-    What is appended to the ``fields`` of ``begin``, pairs of ASCII text such as ``("traceparent", "00-…")``, all later
-    events of the transaction have, on whatever node, also after a restart: at most 16, of 4,096 characters together.
+    ASCII pairs appended to the ``fields`` of ``begin``, such as ``("traceparent", "00-…")``, appear in all later events
+    of the transaction, on every node and across restarts: at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("transactions",)

@@ -1,7 +1,4 @@
-"""The sans-IO core: HTTP/2 and gRPC framing as pure state machines.
-
-Nothing in here awaits, opens a socket, logs, asks the time or draws a random number (a test reads the imports).
-"""
+"""Sans-IO HTTP/2 and gRPC framing. Nothing here awaits, does I/O, logs, reads a clock or uses randomness."""
 
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,7 @@
-"""Compressed messages: gzip (RFC 1952) and deflate (the zlib format, RFC 1950), each message by itself.
+"""Per-message compression: gzip (RFC 1952) and deflate (the zlib format, RFC 1950).
 
-Source: gRPC's compression.md and PROTOCOL-HTTP2 "Message-Encoding". The set is closed: both ends of a call must know an
-algorithm, and these two are what gRPC peers have.
+Source: gRPC's compression.md and PROTOCOL-HTTP2 "Message-Encoding". These are the algorithms that other gRPC
+implementations support.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ if TYPE_CHECKING:
 
 
 IDENTITY: Final = "identity"
-"""The name of "not compressed"; every peer accepts it."""
+"""The encoding of uncompressed messages, which every peer accepts."""
 
 _WINDOW_BITS: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 
 ENCODINGS: Final = tuple(_WINDOW_BITS)
-"""What can be compressed and decompressed, as ``grpc-encoding`` names it."""
+"""The supported values of ``grpc-encoding``."""
 
 _LEVEL: Final = 6
 """zlib's own default. Level 1 takes 40 % of its time for 16 % more bytes of JSON, level 9 four times for 1 % less."""
 
 _SMALLEST: Final = 64
-"""Bytes below which nothing is tried: gzip alone adds 18, and a small message travels in one packet anyway."""
+"""Smaller messages are not compressed: gzip alone adds 18 bytes."""
 
 _PIECE: Final = 16_384
-"""Bytes inflated in one step, and taken from the input for it: zlib copies what it leaves of an input."""
+"""Bytes of input and output per decompression step. zlib copies the input that it does not consume."""
 
 
 def compress(message: bytes, encoding: str) -> bytes:
-    """Return ``message`` compressed and marked as such, or as it is when that would not make it smaller.
+    """Return ``message`` as a :class:`CompressedMessage`, or unchanged if compression would not shrink it.
 
-    Takes CPU time in the caller's task: about 10 ms a MiB of text.
+    Runs in the caller's task, at about 10 ms per MiB of text.
     """
     if len(message) < _SMALLEST:
         return message
@@ -53,11 +53,17 @@ def compress(message: bytes, encoding: str) -> bytes:
 
 
 def decompress(message: bytes, encoding: str | None, accepted: Collection[str], limit: int) -> bytes:
-    """Return the bytes that ``message`` stands for, at most ``limit`` of them.
+    """Decompress a received message.
 
-    Raises :class:`MessageError`: RESOURCE_EXHAUSTED as soon as there would be more, whatever the message would have
-    grown to (CVE-2024-37168); INTERNAL for an encoding that is not among ``accepted``, for bytes that are not in its
-    format, are cut short, or are followed by others (a second gzip member, too).
+    Args:
+        message: The compressed bytes.
+        encoding: The stream's ``grpc-encoding``.
+        accepted: The encodings that are allowed.
+        limit: The maximum decompressed size, enforced while decompressing (CVE-2024-37168).
+
+    Raises:
+        MessageError: RESOURCE_EXHAUSTED above the limit. INTERNAL for an encoding that is not accepted, or for data
+            that is invalid, truncated or followed by more bytes (such as a second gzip member).
     """
     if encoding not in _WINDOW_BITS or encoding not in accepted:
         shown = "a grpc-encoding" if encoding is None else f"the grpc-encoding {encoding[:64]!r}"
@@ -66,7 +72,7 @@ def decompress(message: bytes, encoding: str | None, accepted: Collection[str], 
     try:
         inflated, rest = _inflate(inflater, message, limit)
     except zlib.error:
-        # Not zlib's own text, which numbers its errors.
+        # zlib's own message has only an error number.
         raise MessageError(Status.INTERNAL, f"a compressed message is not in the {encoding} format") from None
     if not inflater.eof:
         raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is cut short")
@@ -76,7 +82,7 @@ def decompress(message: bytes, encoding: str | None, accepted: Collection[str], 
 
 
 def _inflate(inflater: zlib._Decompress, message: bytes, limit: int) -> tuple[bytes, int]:
-    """Return what was inflated, and how many bytes of ``message`` were never looked at."""
+    """Return the decompressed bytes, and the number of input bytes left unread."""
     pieces: list[bytes] = []
     room = limit
     taken = 0
@@ -92,7 +98,7 @@ def _inflate(inflater: zlib._Decompress, message: bytes, limit: int) -> tuple[by
                 raise MessageError(Status.RESOURCE_EXHAUSTED, text)
             pieces.append(piece)
             step = inflater.unconsumed_tail
-            full = len(piece) == _PIECE  # then zlib may hold back more, even when it has taken all of the input
+            full = len(piece) == _PIECE  # zlib may have more output, even with all input consumed
     return b"".join(pieces), len(message) - taken
 
 
@@ -103,7 +109,7 @@ def accept_header(accepted: Collection[str]) -> bytes:
 
 @lru_cache(maxsize=32)  # each peer sends the same one with every call
 def accepted_by(header: bytes | None) -> frozenset[str]:
-    """Return which of :data:`ENCODINGS` a peer accepts that sent ``grpc-accept-encoding``; none when it sent none."""
+    """Return the :data:`ENCODINGS` that a peer's ``grpc-accept-encoding`` lists; none without that header."""
     if header is None:
         return frozenset()
     return frozenset(name for name in map(str.strip, header.decode("latin-1").split(",")) if name in _WINDOW_BITS)

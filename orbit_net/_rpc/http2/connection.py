@@ -1,16 +1,16 @@
-"""Bytes in, events out; intentions in, bytes out: one HTTP/2 connection that carries gRPC.
+"""The sans-IO state machine of one HTTP/2 connection that carries gRPC.
 
-Theory of operation. :meth:`Connection.receive_data` takes whatever the network delivered and returns events; methods
-named after intentions (``send_message``, ``reset_stream``, …) queue frames; :meth:`Connection.data_to_send` hands out
-what may be sent now. Nothing here waits, asks the time, or draws a random number. What the peer does wrong ends as one
-:class:`~orbit_net._rpc.http2.events.ConnectionFailed` with a GOAWAY queued, or as a
-:class:`~orbit_net._rpc.http2.events.StreamFailed`; what our caller does wrong raises
+:meth:`Connection.receive_data` turns received bytes into events. ``send_message``, ``reset_stream`` and similar methods
+queue frames, and :meth:`Connection.data_to_send` returns what may be written now. A peer's error becomes a
+:class:`~orbit_net._rpc.http2.events.ConnectionFailed` (with GOAWAY queued) or
+:class:`~orbit_net._rpc.http2.events.StreamFailed` event. A caller's error raises
 :class:`~orbit_net.errors.LocalProtocolError` and changes nothing.
 
-A stream lives from its first HEADERS until it is closed on the wire *and* released by the driver. So the driver always
-finds the stream that an event names, unread bytes are accounted for until nobody can read them, and a server counts a
-stream until its handler has ended, not only until the peer resets it (CVE-2023-44487).
-Source: RFC 9113; gRPC over HTTP/2. Left out on purpose: push, priorities, upgrade.
+A stream exists until it is closed on the wire *and* released by the driver. So the driver always finds the stream of an
+event, unread bytes count against the windows while they are buffered, and a server counts a reset stream until its
+handler has ended (CVE-2023-44487).
+
+Source: RFC 9113; gRPC over HTTP/2. Push, priorities and upgrade are not supported.
 """
 
 from __future__ import annotations
@@ -54,10 +54,9 @@ _SEND_BUDGET: Final = 262_144
 
 
 class Connection:
-    """One end of one connection.
+    """One end of an HTTP/2 connection, created with its preface and SETTINGS already queued.
 
-    ``client`` says which end, ``strikes`` judges the peer's pings. The queue is not empty from the start: the preface
-    and our SETTINGS are in it.
+    ``strikes`` enforces the keepalive ping policy on a server.
     """
 
     def __init__(
@@ -70,7 +69,7 @@ class Connection:
     ) -> None:
         self.state = ConnectionState(client=client, settings=settings or WireSettings(), limits=limits, strikes=strikes)
         state = self.state
-        # What never changes hands is bound here once; a message passes through it several times.
+        # Shortcuts for the hot path.
         self.client = client
         self.settings = state.settings
         self.peer = state.peer
@@ -99,19 +98,19 @@ class Connection:
         if extra := self.settings.connection_window - DEFAULT_WINDOW:
             self.outbox.control(window_update_frame(0, extra))
 
-    # --- what the network says -------------------------------------------------------------------
+    # --- receiving ---
 
     def tick(self, now: float) -> None:
-        """Tell the time, in seconds of any monotonic clock: the flood limits refill with it."""
+        """Set the current time, in seconds of any monotonic clock. The flood limits refill with it."""
         self.guard.now = self._reader.now = now
 
     @property
     def unfinished_since(self) -> float | None:
-        """When a frame other than DATA, or a header block, began that is not complete; None where none is."""
+        """When the current incomplete header block or non-DATA frame started, or None if there is none."""
         return self._reader.unfinished_since
 
     def receive_data(self, data: bytes) -> list[Event]:
-        """Take bytes from the peer and return what they mean. Never raises, whatever the bytes."""
+        """Process bytes from the peer and return the resulting events. Never raises."""
         if self.state.failure is not None:
             return []
         events = self._receiver.events = []
@@ -122,13 +121,13 @@ class Connection:
         return events
 
     def fail(self, error: RemoteProtocolError) -> list[Event]:
-        """End the connection for a fault of the peer; the clock may have brought it to light, and not the bytes."""
+        """Fail the connection for a peer's error, such as a timeout, and return the events."""
         return [] if self.failure is not None else self._goaways.fail(error)
 
     def break_streams(self, streams: Iterable[Stream], error_code: int, reason: str, status: Status) -> list[Event]:
-        """Reset streams for what the peer does with them; like :meth:`fail`, for what the clock has brought to light.
+        """Reset streams for a peer's error, such as a stall, and return the events.
 
-        Where that is one reset too many, the connection fails.
+        The connection fails if this exceeds the limit on resets.
         """
         events = self._receiver.events = []
         try:
@@ -139,7 +138,7 @@ class Connection:
         return events
 
     def receive_eof(self) -> list[Event]:
-        """The peer closed its side: every stream that is still open fails."""
+        """Handle EOF from the peer: fail every open stream."""
         events: list[Event] = []
         if self.failure is None:
             start = self._reader.describe_start()
@@ -149,7 +148,7 @@ class Connection:
                 events += self.fail(RemoteProtocolError("the connection ended in the middle of a frame"))
         return events + self._goaways.fail_streams("the connection was closed by the peer")
 
-    # --- what the application intends ------------------------------------------------------------
+    # --- sending ---
 
     def open_stream(self, template: HeaderTemplate, extra: Sequence[Field] = (), early: Sequence[Field] = ()) -> int:
         """Send the headers of a new request and return the id of its stream; ``early`` follows the pseudo headers."""
@@ -170,10 +169,10 @@ class Connection:
         self._send_headers(stream, template, extra)
 
     def send_message(self, stream_id: int, message: bytes, *, end: bool = False) -> bool:
-        """Queue one message, flagged if it is a :class:`CompressedMessage`; ``end`` closes our direction after it.
+        """Queue one message, flagged if it is a :class:`CompressedMessage`. ``end`` half-closes the stream after it.
 
-        Returns False when the stream's queue is above the high-water mark: then wait for :meth:`take_drained` to name
-        it.
+        Return False if the stream's queue is above the high-water mark. The sender should then wait until
+        :meth:`take_drained` reports the stream.
         """
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.DATA_END if end else Input.DATA))
@@ -195,7 +194,7 @@ class Connection:
         return stream.out_size <= self.settings.send_high_water
 
     def send_end(self, stream_id: int) -> None:
-        """Close our direction without trailers: the end of a request."""
+        """Half-close a stream without trailers, which ends a request."""
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.DATA_END))
         if step is None:
@@ -223,10 +222,10 @@ class Connection:
             self.outbox.control(reset_frame(stream_id, error_code))
 
     def release(self, stream_id: int) -> None:
-        """Say that the application is done with a stream.
+        """Release a stream that the application has finished with.
 
-        What it left unread returns to the connection's window. A stream that is still open is reset, except for a
-        response that only has to be flushed.
+        Its unread bytes return to the connection's window. An open stream is reset, unless it is a complete response
+        that is still being flushed.
         """
         stream = self.streams.get(stream_id)
         if stream is None or stream.released:
@@ -235,7 +234,7 @@ class Connection:
         self._flow.settle(stream)
         if stream.closed:
             del self.streams[stream_id]
-        # RFC 9113 §8.1: to a server that has answered, NO_ERROR; CANCEL would count as a failure in its books.
+        # RFC 9113 §8.1: after a complete response use NO_ERROR, since the server would count CANCEL as a failure.
         elif self.client or stream.send_phase is not Phase.DONE:
             done = self.client and stream.receive_phase is Phase.DONE
             self.reset_stream(stream_id, ErrorCodes.NO_ERROR if done else ErrorCodes.CANCEL)
@@ -243,20 +242,20 @@ class Connection:
             stream.deaf = True
 
     def return_credit(self, stream_id: int, size: int) -> bool:
-        """Say that the application took ``size`` bytes; True when a WINDOW_UPDATE was queued for it."""
+        """Return flow-control credit for ``size`` consumed bytes. True if a WINDOW_UPDATE was queued."""
         stream = self.streams.get(stream_id)
         return stream is not None and self._flow.take(stream, size)
 
     def expect_message(self, stream_id: int) -> bool:
-        """Say that the application waits for the next message: one larger than the window is granted the rest.
+        """Note that the application waits for a message, and extend the windows if it does not fit them.
 
-        Returns True when a WINDOW_UPDATE was queued.
+        Return True if a WINDOW_UPDATE was queued.
         """
         stream = self.streams.get(stream_id)
         return stream is not None and stream.receive_phase is not Phase.DONE and self._flow.expect(stream)
 
     def grow_windows(self, size: int) -> None:
-        """Let the peer have ``size`` bytes on the way, on each stream and on the connection; windows never shrink."""
+        """Grow the receive windows of the connection and of all streams to ``size`` bytes. They never shrink."""
         self._flow.grow_connection(size)
         state = self.state
         # Before the peer has acknowledged our first SETTINGS, it may still count with the protocol's default window.
@@ -268,32 +267,32 @@ class Connection:
             self.outbox.control(settings_frame([(SettingCodes.INITIAL_WINDOW_SIZE.value, size)]))
 
     def ping(self, opaque: bytes) -> None:
-        """Send a PING with eight bytes; the answer comes as an event."""
+        """Send a PING with eight bytes. Its acknowledgement arrives as an event."""
         self._goaways.ping(opaque)
 
     def drain(self, reason: bytes = b"") -> None:
-        """Begin a graceful end: refuse no stream that is on its way, take no new one after a round trip.
+        """Start a two-phase graceful shutdown, which loses no stream in flight (RFC 9113 §6.8).
 
-        GOAWAY with the highest id, a PING, and when its answer is here GOAWAY with the last id (RFC 9113 §6.8).
+        Sends GOAWAY with the maximum stream ID and a PING, and on its acknowledgement GOAWAY with the real last ID.
         """
         if self.failure is None:
             self._goaways.announce(reason)
 
     def goaway(self, error_code: int = ErrorCodes.NO_ERROR, debug_data: bytes = b"") -> None:
-        """Take no new streams from now on, and say why."""
+        """Send a final GOAWAY, and accept no new streams."""
         if self.failure is None:
             self._goaways.send_last(error_code, debug_data)
 
     @property
     def drain_announced(self) -> bool:
-        """Whether the first GOAWAY of :meth:`drain` was sent, and the second waits for the answer to the PING."""
+        """Whether :meth:`drain` has sent the first GOAWAY and waits for the PING's acknowledgement."""
         return self._goaways.announced
 
     def finish_drain(self) -> None:
-        """Take the second step of :meth:`drain` without an answer to its PING; no effect where none is due."""
+        """Send the second GOAWAY of a drain without waiting for the acknowledgement, if it is pending."""
         self._goaways.finish()
 
-    # --- how far its life has come ---------------------------------------------------------------
+    # --- state ---
 
     @property
     def can_open(self) -> bool:
@@ -307,7 +306,7 @@ class Connection:
 
     @property
     def failure(self) -> RemoteProtocolError | None:
-        """What the peer did wrong, if that ended the connection."""
+        """The peer's protocol error that ended the connection, if any."""
         return self.state.failure
 
     @property
@@ -325,7 +324,7 @@ class Connection:
         """Whether no stream is left and none can come, after a GOAWAY."""
         return self.state.drained
 
-    # --- what is to be sent ----------------------------------------------------------------------
+    # --- output ---
 
     @property
     def wants_write(self) -> bool:
@@ -337,7 +336,7 @@ class Connection:
         return b"".join(self.pieces_to_send(budget))
 
     def pieces_to_send(self, budget: int = _SEND_BUDGET) -> list[bytes | memoryview]:
-        """Return the same in pieces, to be written in their order: what is large is a view of the message itself."""
+        """Like :meth:`data_to_send`, but as a list of buffers, with large messages as zero-copy views."""
         outbox = self.outbox
         pieces = outbox.take(budget)
         if outbox.data_frames:
@@ -350,12 +349,12 @@ class Connection:
         return pieces
 
     def take_drained(self) -> list[int]:
-        """Return the ids of watched streams that have room again since the last call."""
+        """Return the IDs of watched streams whose queues have drained since the last call."""
         drained, self.outbox.drained = self.outbox.drained, []
         return [stream.id for stream in drained]
 
     def watch(self, stream_id: int) -> bool:
-        """Ask for this stream to be named by :meth:`take_drained`; False when it has room already."""
+        """Have :meth:`take_drained` report this stream. Return False if it already has capacity."""
         stream = self.streams.get(stream_id)
         if stream is None or stream.out_size <= self.settings.send_high_water:
             return False

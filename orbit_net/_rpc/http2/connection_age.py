@@ -1,4 +1,4 @@
-"""How long a connection lives, and how long it may take over its formalities. Pure; the time is an argument."""
+"""Maximum connection age and idle time (gRFC A9). Sans-IO: the time is an argument."""
 
 from __future__ import annotations
 
@@ -11,18 +11,17 @@ from orbit_net._base.validation import OptionalSeconds, optional_seconds, settle
 _NEVER: Final = float("inf")
 
 AGE_JITTER: Final = 0.1
-"""By this part, more or less, the ages of connections differ, lest all clients come back at once (gRFC A9)."""
+"""The relative jitter of the maximum age, so that clients do not all reconnect together (gRFC A9)."""
 
 
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class LifeSettings:
-    """When a server ends a connection that does no harm (gRFC A9); seconds or a timedelta, None is never.
+    """A server's maximum connection age and idle time (gRFC A9). Also named ``ConnectionAgeSettings``.
 
-    ``max_idle`` after the last call has ended, or ``max_age`` (± 10 %) after the connection was made, the client is
-    told to go: calls under way go on, new ones take a new connection, none is lost. ``age_grace`` after that the calls
-    that are left fail with UNAVAILABLE. All three are off by default: a connection costs little, and making one with
-    TLS does not. An age spreads the clients anew over servers that were added.
+    A connection is drained with GOAWAY ``max_idle`` after its last call, or ``max_age`` (± 10 %) after it was opened;
+    no call is lost. Calls that are still open ``age_grace`` after the maximum age fail with UNAVAILABLE. Values are
+    seconds or timedeltas, and None (the default) disables them. A maximum age rebalances clients onto new servers.
     """
 
     max_idle: OptionalSeconds = optional_seconds(None)
@@ -35,45 +34,47 @@ class LifeSettings:
 
 @dataclass(frozen=True, slots=True)
 class Retirement:
-    """How to end the connection: ``reason`` is the debug data of the GOAWAY; ``abort`` waits for no call."""
+    """A decision to end a connection. ``reason`` is the GOAWAY's debug data; ``abort`` does not wait for calls."""
 
     reason: bytes
     abort: bool = False
 
 
 class ConnectionAge:
-    """Decides when one connection of a server has lived long enough.
+    """Decides when a connection has reached its maximum age or idle time.
 
-    ``born`` is when it was made; ``chance`` between -1 and 1 is how its age differs.
+    ``born`` is its creation time, and ``chance`` (from -1 to 1) its jitter.
     """
 
-    __slots__ = ("_aborts_at", "_ages_at", "_begun", "_grace", "_max_idle")
+    __slots__ = ("_aborts_at", "_ages_at", "_draining", "_grace", "_max_idle")
 
     def __init__(self, settings: LifeSettings, *, born: float, chance: float) -> None:
-        # gRFC A9: ten percent either way, or the clients that a restart brought at once would all come back at once.
         age = _NEVER if settings.max_age is None else settings.max_age * (1 + AGE_JITTER * chance)
         self._max_idle = _NEVER if settings.max_idle is None else settings.max_idle
         self._grace = _NEVER if settings.age_grace is None else settings.age_grace
         self._ages_at = born + age
         self._aborts_at = _NEVER
-        self._begun = False
+        self._draining = False
 
     def due(self, idle_since: float | None) -> float:
-        """Return when :meth:`act` has something to do; ``idle_since`` is None while there are calls."""
-        if self._begun:
+        """Return when :meth:`act` is next due. ``idle_since`` is None while calls are open."""
+        if self._draining:
             return self._aborts_at
         return self._ages_at if idle_since is None else min(self._ages_at, idle_since + self._max_idle)
 
     def act(self, now: float, idle_since: float | None) -> Retirement | None:
-        """Return how the connection has to end now, if it has to."""
+        """Return how to end the connection now, or None."""
         if now < self.due(idle_since):
             return None
-        if self._begun:
+        if self._draining:
             self._aborts_at = _NEVER
             return Retirement(b"max_age", abort=True)
-        self._begun = True
-        # gRFC A9: idleness ends in peace, for there is no call to wait for; age waits for the calls, within the grace.
+        self._draining = True
+        # gRFC A9: only the maximum age has a grace period, since an idle connection has no calls.
         if now < self._ages_at:
             return Retirement(b"max_idle")
         self._aborts_at = now + self._grace
         return Retirement(b"max_age")
+
+
+ConnectionAgeSettings = LifeSettings

@@ -1,14 +1,13 @@
-"""What a connection has carried: plain numbers that cost next to nothing to keep, for whoever asks one day."""
+"""Stream and message counters of a connection, as channelz reports them."""
 
 from __future__ import annotations
 
 
 class Counters:
-    """Counts of one connection, or the sum of several; seconds since the epoch, 0 for never, are the driver's.
+    """The counters of one connection, or the sum of several. Timestamps are Unix times set by the driver, 0 for never.
 
-    ``opened`` streams have begun; of them ``failed`` were reset or lost before their end, and ``refused`` were answered
-    in good order with a status other than OK. A message counts as sent when it is queued. ``goaway`` is the error code
-    of the peer's last GOAWAY, None without one.
+    Of the ``opened`` streams, ``failed`` were reset or lost, and ``refused`` ended normally with an error status. A
+    message counts as sent when it is queued. ``goaway`` is the error code of the peer's last GOAWAY, or None.
     """
 
     __slots__ = (
@@ -37,7 +36,7 @@ class Counters:
         self.goaway: int | None = None
 
     def add(self, other: Counters) -> None:
-        """Take what another connection has carried into the sum."""
+        """Add another connection's counters to these."""
         self.opened += other.opened
         self.failed += other.failed
         self.refused += other.refused

@@ -1,7 +1,7 @@
-"""Length-prefixed messages out of DATA payloads (PROTOCOL-HTTP2, "Length-Prefixed-Message").
+"""Reassembly of gRPC messages from DATA payloads (PROTOCOL-HTTP2, "Length-Prefixed-Message").
 
-A message may span frames and a frame may hold many messages. Whole messages are sliced out of the received chunk, the
-only copy of their bytes; the parts of one that spans chunks stay where they came, and are joined when all are there.
+A message may span frames, and a frame may hold many messages. A message within one received chunk is sliced out of it;
+the parts of a longer one are kept as views and joined once.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from grpclib.const import Status
 PREFIX_SIZE: Final = 5
 
 _LARGE: Final = 4_096
-"""Bytes from which on a part is not copied until its message is complete."""
+"""Parts of at least this size are kept as views instead of being copied."""
 _AMPLE: Final = 4
-"""How many times its own size a part that is not copied may hold: all that was read with it."""
+"""A view may keep alive a chunk of at most this many times its own size."""
 
 _PREFIX = Struct(">BI")
 
@@ -27,16 +27,16 @@ _unpack_prefix = _PREFIX.unpack_from
 
 
 class CompressedMessage(bytes):
-    """A message whose compressed flag is set: inflated by whoever takes it, and sent with the flag.
+    """The bytes of a message whose compressed flag is set.
 
-    ``size`` is that before it was compressed here; 0 where somebody else has done it.
+    ``size`` is its uncompressed size if it was compressed here, else 0.
     """
 
     size = 0
 
 
 class MessageError(Exception):
-    """The stream of messages cannot go on; the call ends with ``status``. Users never see it."""
+    """An invalid or oversized message, which ends the call with ``status``. Never reaches users."""
 
     def __init__(self, status: Status, reason: str) -> None:
         super().__init__(reason)
@@ -55,10 +55,10 @@ class MessageError(Exception):
 
 
 class Deframer:
-    """Collects the messages of one direction of one stream.
+    """Reassembles the messages of one direction of one stream.
 
-    Invariant: ``missing`` is the number of bytes that the message under way still lacks, 0 between messages, and its
-    size was checked against ``limit`` before its first byte was kept.
+    Invariant: ``missing`` is the number of bytes that the current message lacks, 0 between messages. Its size was
+    checked against ``limit`` before any of it was buffered.
     """
 
     __slots__ = ("_compressed", "_parts", "_prefix", "compression_allowed", "limit", "missing")
@@ -91,7 +91,7 @@ class Deframer:
                 self._check(flag, length)
             start = position + PREFIX_SIZE
             position = start + length
-            # The message goes on in the next DATA frame, whose bytes must not be looked at as a prefix.
+            # The message continues in the next DATA frame.
             if position > end:
                 self._compressed = flag == 1
                 self.missing = length
@@ -102,7 +102,7 @@ class Deframer:
             self._prefix = data[position:end]
 
     def _check(self, flag: int, length: int) -> None:
-        # The length is the peer's word and four bytes long: it is refused before a byte is kept for it.
+        # The length is untrusted: check it before buffering anything.
         if length > self.limit:
             text = f"a message of {length} bytes is larger than the limit of {self.limit}"
             raise MessageError(Status.RESOURCE_EXHAUSTED, text)
@@ -113,7 +113,7 @@ class Deframer:
 
     def _resume(self, data: bytes, position: int, end: int, messages: list[bytes]) -> int:
         """Finish the prefix and the message that an earlier chunk began; return where the next message starts."""
-        # Its five bytes may come in as many frames.
+        # The five-byte prefix may itself be split across frames.
         if self._prefix:
             wanted = PREFIX_SIZE - len(self._prefix)
             self._prefix += data[position : min(end, position + wanted)]
@@ -138,10 +138,10 @@ class Deframer:
             self._check(flag, length)
 
     def _keep(self, data: bytes, start: int, stop: int) -> None:
-        """Take a part of a message."""
+        """Buffer a part of the current message."""
         size = stop - start
         self.missing -= size
-        # A peer that sends a byte in each frame must not have us keep an object for each, or all that came with it.
+        # Copy small parts, or a peer that sends one byte per frame would pin an object and a chunk for each.
         if size >= _LARGE and size * _AMPLE >= len(data):
             self._parts.append(memoryview(data)[start:stop])
             return

@@ -1,7 +1,6 @@
-"""What :meth:`orbit_net._rpc.http2.Connection.receive_data` reports.
+"""The events that :meth:`orbit_net._rpc.http2.Connection.receive_data` returns.
 
-Events name the stream by its id and carry what the driver needs, nothing more. The two that come with every message
-are plain slotted classes: creating a frozen one costs twice as much.
+They are not frozen, because creating a frozen dataclass costs twice as much.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ class Event:
 
 @dataclass(slots=True, eq=False)
 class HeadersReceived(Event):
-    """A request began (server) or a response began (client)."""
+    """The headers of a request (on a server) or a response (on a client) arrived."""
 
     stream_id: int
     block: HeaderBlock
@@ -51,9 +50,9 @@ class TrailersReceived(Event):
 
 @dataclass(slots=True)
 class LateTrailers(Event):
-    """The peer had answered before it learned that we abandoned the stream, which is forgotten already.
+    """Trailers arrived for a stream that we had already reset and released.
 
-    Reported only, and once, for the streams in ``awaited`` of the :class:`~orbit_net._rpc.http2.state.ConnectionState`.
+    Reported once, and only for streams in ``awaited`` of the :class:`~orbit_net._rpc.http2.state.ConnectionState`.
     """
 
     stream_id: int
@@ -69,7 +68,7 @@ class StreamEnded(Event):
 
 @dataclass(slots=True)
 class StreamReset(Event):
-    """The peer abandoned this stream; no more events follow for it."""
+    """The peer reset the stream. No more events follow for it."""
 
     stream_id: int
     error_code: int
@@ -77,10 +76,10 @@ class StreamReset(Event):
 
 @dataclass(slots=True)
 class StreamFailed(Event):
-    """This stream cannot go on, and the connection can; no more events follow for it.
+    """A stream failed without affecting the connection. No more events follow for it.
 
-    ``reset`` tells that a RST_STREAM has been queued already. ``unprocessed`` tells that the peer's application is
-    certain never to have seen the call (GOAWAY, RFC 9113 §6.8), so it may be sent again elsewhere.
+    ``reset``: RST_STREAM is already queued. ``unprocessed``: the peer's application never saw the call (GOAWAY, RFC
+    9113 §6.8), so it is safe to retry.
     """
 
     stream_id: int
@@ -99,14 +98,14 @@ class SettingsReceived(Event):
 
 @dataclass(slots=True)
 class PingAcknowledged(Event):
-    """The peer answered the PING that carried these eight bytes."""
+    """The peer acknowledged the PING with these eight bytes."""
 
     opaque: bytes
 
 
 @dataclass(slots=True)
 class GoAwayReceived(Event):
-    """The peer takes no new streams; those up to ``last_stream_id`` go on to their end."""
+    """The peer sent GOAWAY: it accepts no new streams, and finishes those up to ``last_stream_id``."""
 
     last_stream_id: int
     error_code: int
@@ -115,6 +114,6 @@ class GoAwayReceived(Event):
 
 @dataclass(slots=True)
 class ConnectionFailed(Event):
-    """The peer broke the protocol: a GOAWAY is queued, and nothing more is read from it. The last event of all."""
+    """The peer violated the protocol. GOAWAY is queued, and no more events follow."""
 
     error: RemoteProtocolError

@@ -1,4 +1,4 @@
-"""Who owes whom how many bytes of receive window: the connection's window and those of all its streams."""
+"""Receive-side flow control for a connection and its streams."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ if TYPE_CHECKING:
 
 
 class FlowControl:
-    """Keeps both windows of every received byte, and queues the WINDOW_UPDATE frames.
+    """Accounts received bytes against the stream and connection windows, and queues WINDOW_UPDATE frames.
 
-    Each method that may queue one returns whether it did. ``dry`` is where the connection's window counts as run dry.
+    Methods that return a bool report whether they queued one. Below ``dry`` bytes, the connection's window counts as
+    exhausted.
     """
 
     __slots__ = ("_nobody_waits", "_outbox", "_streams", "dry", "loan", "window")
@@ -30,15 +31,15 @@ class FlowControl:
         self.loan = loan
         self._streams = streams
         self._outbox = outbox
-        self._nobody_waits = True  # found by the last walk over all streams, and true until somebody expects again
+        self._nobody_waits = True  # cached result of the last scan, valid until the next expect()
 
     def take(self, stream: Stream, size: int) -> bool:
-        """The application took ``size`` bytes of a stream."""
-        # A release has settled the account already, if a reader is late with what it took.
+        """Return credit for ``size`` bytes that the application has consumed."""
+        # If the stream was released first, its credit is already returned.
         size = min(size, stream.unread)
         stream.unread -= size
         announced = self.drop(size)
-        # Nothing more comes on a stream whose peer has ended it: a WINDOW_UPDATE there would be a frame for nothing.
+        # A stream that the peer has closed needs no WINDOW_UPDATE.
         if stream.receive_phase is not Phase.DONE:
             increment = stream.receive_window.credit(size)
             if increment:
@@ -47,7 +48,7 @@ class FlowControl:
         return announced
 
     def drop(self, size: int) -> bool:
-        """Nobody will read ``size`` bytes: the connection gets them back."""
+        """Return ``size`` discarded bytes to the connection's window."""
         increment = self.window.credit(size)
         if increment:
             self._outbox.control(window_update_frame(0, increment))
@@ -55,28 +56,28 @@ class FlowControl:
         return False
 
     def grow_connection(self, size: int) -> None:
-        """Let the peer have ``size`` bytes on the way on the connection, if that is more than now."""
+        """Grow the connection's window to ``size`` bytes, if it is smaller."""
         more = size - self.window.size
         if more > 0:
             self.window.resize(size)
             self._outbox.control(window_update_frame(0, more))
 
     def settle(self, stream: Stream) -> None:
-        """Nobody will read any more of a stream."""
+        """Return all unread bytes of a released stream to the connection's window."""
         self.drop(stream.unread)
         stream.unread = 0
 
     def expect(self, stream: Stream) -> bool:
-        """Somebody waits for the next message of a stream: one larger than the window is granted the rest."""
+        """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
         self._nobody_waits = False
         relieved = self.relieve()
         return self.lend(stream) or relieved
 
     def relieve(self) -> bool:
-        """Keep unread streams from holding up one that somebody reads: lend when the connection's window runs dry.
+        """Extend an exhausted connection window, so that unread streams cannot block one that is being read.
 
-        What they can take of the loan is bounded by their own windows, so this ends.
+        The unread streams' own windows bound how much of the extra credit they can use.
         """
         # Streams 1 to 20 arrive, 64 KiB on each, and nobody reads them; they fill the window of the connection.
         # A handler waits for a message on stream 21. The peer has it ready, and may not send a byte of it.
@@ -91,10 +92,9 @@ class FlowControl:
         return True
 
     def lend(self, stream: Stream) -> bool:
-        """Let what is waited for arrive although it is larger than the windows, or is padded.
+        """Extend the windows so that the awaited message fits.
 
-        Padding counts against them (RFC 9113 §6.9.1), so what is missing always fits together with that of one frame,
-        and a frame that brings none of it is answered with new room.
+        Padding counts against them (RFC 9113 §6.9.1), so one frame's maximum padding is added each time.
         """
         missing = (stream.deframer.missing or PREFIX_SIZE) + MAX_PADDING - stream.ahead
         fits = stream.receive_window.available >= missing and self.window.available >= missing

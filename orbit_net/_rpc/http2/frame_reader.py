@@ -1,7 +1,7 @@
-"""Received bytes to frames: one pass over each chunk.
+"""The HTTP/2 frame parser: one pass over each received chunk.
 
-Only a frame header or a small frame that a chunk cuts in two is buffered; DATA is passed on as it comes, so a payload
-is copied once, when its message is complete.
+Only an incomplete frame header or non-DATA frame is buffered. DATA is passed on as it arrives, so a payload is copied
+once, when its message is complete.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ _ID_MASK = 0x7FFFFFFF
 
 
 class FrameReader:
-    """Cuts the byte stream of one peer into frames and hands them on.
+    """Parses one peer's byte stream into frames and passes them to callbacks.
 
-    ``on_data(stream_id, flags, charge, data, start, end)`` may come several times for one frame: the first call charges
-    the whole flow-controlled length, the last one carries END_STREAM. ``on_headers(stream_id, block, end_stream)``
-    comes once for a header block, whatever number of frames it took. ``on_frame(type, flags, stream_id, data, start,
-    end)`` takes the rest.
+    ``on_data(stream_id, flags, charge, data, start, end)`` may be called several times per frame: the first call
+    charges the whole flow-controlled length, and the last carries END_STREAM. ``on_headers(stream_id, block,
+    end_stream)`` is called once per header block, and ``on_frame(type, flags, stream_id, data, start, end)`` for all
+    other frames.
 
-    ``unfinished_since`` is the ``now`` at which a frame other than DATA, or a header block, began that is not complete.
+    ``unfinished_since`` is the ``now`` at which the current incomplete header block or non-DATA frame started.
     """
 
     __slots__ = (
@@ -100,14 +100,14 @@ class FrameReader:
         return bool(self._tail or self._data_left or self._block_stream)
 
     def describe_start(self) -> str | None:
-        """Say what the peer speaks, if all that it ever sent is less than the beginning of a connection."""
+        """Describe the peer's protocol if it sent only an incomplete connection preface, else return None."""
         if self._started or not self._tail:
             return None
         describe = preface.describe_cut_client if self._from_client else preface.describe_cut_server
         return describe(bytes(self._tail))
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes; raises :class:`RemoteProtocolError` at the first that cannot be."""
+        """Parse the next bytes. Raises :class:`RemoteProtocolError` at the first violation."""
         if self._tail:
             self._tail += data
             if len(self._tail) < self._needed:
@@ -129,7 +129,7 @@ class FrameReader:
             length = word >> 8
             kind = word & 0xFF
             stream_id &= _ID_MASK
-            # RFC 9113 §4.2. Checked before a byte of it is kept: the length is 24 bits that any peer can write.
+            # RFC 9113 §4.2. The length is untrusted: check it before buffering anything.
             if length > self._max_frame:
                 raise RemoteProtocolError(
                     f"a frame of {length} bytes, the limit is {self._max_frame}", ErrorCodes.FRAME_SIZE_ERROR
@@ -173,12 +173,11 @@ class FrameReader:
             self.unfinished_since = self.now
 
     def _start(self, data: bytes) -> int:
-        """Check how the peer begins; return where its first frame starts, or -1 when more bytes must tell."""
+        """Check the connection preface. Return the offset of the first frame, or -1 if more bytes are needed."""
         opening = PREFACE if self._from_client else b""
         needed = len(opening) + FRAME_HEADER_SIZE
         if not opening.startswith(data[: len(opening)]):
-            # It is no HTTP/2, and a person reads what we say to that: a few
-            # bytes tell TLS from HTTP/1.1 and from noise.
+            # Not HTTP/2. Wait for enough bytes to distinguish TLS from HTTP/1.1 in the error message.
             needed = preface.TELLING
             if len(data) >= needed:
                 raise RemoteProtocolError(preface.describe_client(data))
@@ -235,7 +234,7 @@ class FrameReader:
         if not self._block_stream:
             raise RemoteProtocolError("CONTINUATION without HEADERS before it")
         self._block_frames += 1
-        # The CONTINUATION flood (CVE-2024-27316 and kin): empty frames without END_HEADERS pass every limit on bytes.
+        # CONTINUATION flood (CVE-2024-27316 and similar): empty frames would pass every size limit.
         if self._block_frames > self._max_continuations:
             raise RemoteProtocolError(
                 f"a header block in more than {self._max_continuations} CONTINUATION frames",

@@ -52,7 +52,7 @@ unpack_header = _HEADER.unpack_from
 
 
 def pack_header(frame_type: int, length: int, flags: int, stream_id: int) -> bytes:
-    """Return the nine bytes that stand before a payload of ``length`` bytes."""
+    """Return the nine-byte header of a frame with a payload of ``length`` bytes."""
     return _HEADER.pack(length << 8 | frame_type, flags, stream_id)
 
 

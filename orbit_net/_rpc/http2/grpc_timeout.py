@@ -12,11 +12,11 @@ _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])").fullmatch
 
 
 def encode_timeout(seconds: float) -> bytes:
-    """Return ``seconds`` (> 0) as the header value, rounded up, so that the server never gives up before the client.
+    """Encode ``seconds`` (> 0) as a header value, rounded up so that the server never times out before the client.
 
-    From 10 ms on, milliseconds are exact enough, and equal timeouts give equal header blocks, which are remembered.
+    From 10 ms the unit is milliseconds, so that equal timeouts give equal, cacheable header blocks.
     """
-    if 0.01 <= seconds < 99_999:  # as nearly all are: the first of the units below
+    if 0.01 <= seconds < 99_999:  # fast path for the first unit below
         return b"%dm" % math.ceil(seconds * 1e3 - 1e-6)
     if seconds >= _MAX * 3600:
         return b"%dH" % _MAX

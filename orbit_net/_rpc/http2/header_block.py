@@ -1,4 +1,4 @@
-"""What a received header list says, and whether it is well formed (RFC 9113 §8.2)."""
+"""A decoded header list and its validation (RFC 9113 §8.2)."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ Field = tuple[bytes, bytes]
 # Connection-specific fields have no place in HTTP/2 (RFC 9113 §8.2.2).
 _FORBIDDEN: Final = frozenset({b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"})
 _UNUSUAL: Final = _FORBIDDEN | {b"", b"content-length"}
-"""Names with which a list has to be looked at field by field."""
+"""Names that force field-by-field validation."""
 
 _DECISIVE: Final = frozenset({b"te", b"content-length", b"grpc-status", b"grpc-encoding"})
-"""Names of fields whose value says more than itself."""
+"""Names whose values affect how the whole list is interpreted."""
 
-_PASSING: Final = frozenset({b"grpc-timeout", b"traceparent", b"tracestate"})
-"""Names of fields that are of one call, and from whose value nothing is concluded for it."""
+_PER_CALL: Final = frozenset({b"grpc-timeout", b"traceparent", b"tracestate"})
+"""Names whose values vary per call and do not affect the parsed request."""
 
 _TOKEN: Final = b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz"
 _UNSAFE: Final = b"\0\r\n"
@@ -34,12 +34,12 @@ _BAD_VALUE = re.compile(rb"[\0\r\n]").search
 class HeaderBlock:
     """A received header list.
 
-    ``pseudo`` holds the fields whose names begin with a colon, ``fields`` the others in order; ``fault`` says what
-    makes the list malformed, or is None. ``encoding`` is that of compressed messages, None for ``identity`` too,
-    ``content_length`` the size of the body where the peer gave it, ``ok`` whether ``grpc-status`` is 0, ``timeout`` the
-    seconds of ``grpc-timeout``, None also where that is malformed. ``parsed`` is for the layer above: equal blocks are
-    the same object while the table is unchanged, and share it if they differ in their timeout and their trace alone, so
-    what was concluded from one, without these, holds for the next. ``metadata`` is too, and is that of this list alone.
+    ``pseudo`` holds the pseudo-headers and ``fields`` the others, in order. ``fault`` is why the list is malformed, or
+    None. ``encoding`` is the ``grpc-encoding`` (None for ``identity``), ``ok`` whether ``grpc-status`` is 0, and
+    ``timeout`` the ``grpc-timeout`` in seconds (None if missing or malformed).
+
+    ``parsed`` and ``metadata`` are caches for the layer above. Equal blocks are one object while the HPACK table is
+    unchanged, and blocks that differ only in timeout and trace context share ``parsed``.
     """
 
     __slots__ = (
@@ -80,9 +80,9 @@ class HeaderBlock:
         self.timeout = None if timeout is None else _seconds(timeout)
 
     def _is_plain(self, first: dict[bytes, bytes], fields: Sequence[Field]) -> bool:
-        """Whether there is certainly no fault and no content-length: all fields at once, as fast as bytes are joined.
+        """Fast check that the list is valid and has no content-length, on all fields joined together.
 
-        Metadata may have dozens of fields, and a look at each of them cost more than to decode them.
+        Checking each field separately would cost more than decoding it.
         """
         values = b"".join([value for _, value in fields])
         return (
@@ -94,7 +94,7 @@ class HeaderBlock:
         )
 
     def _inspect(self, fields: Sequence[Field]) -> None:
-        """Find out what is unusual about the list."""
+        """Validate the list field by field."""
         self.pseudo, self.fields = {}, []
         for name, value in fields:
             self._add(name, value)
@@ -118,7 +118,7 @@ class HeaderBlock:
             self.fault = f"the value of header {name[:64]!r} has a NUL, CR or LF"
 
     def _measure(self, value: bytes) -> None:
-        """Take a content-length; several have to agree (RFC 9110 §8.6)."""
+        """Parse a content-length. Repeated ones must agree (RFC 9110 §8.6)."""
         if not value.isdigit() or len(value) > 18 or self.content_length not in (None, int(value)):
             self.fault = f"the content-length is {value[:64]!r}"
         else:
@@ -130,13 +130,13 @@ class HeaderBlock:
 
     @property
     def may_be_binary(self) -> bool:
-        """Whether a name has ``-bin`` in it, as those of binary metadata have at their end."""
+        """Whether any name contains ``-bin``, the suffix of binary metadata."""
         return b"-bin" in b" ".join(self._first)
 
     def having(self, changes: Sequence[tuple[int, Field]]) -> HeaderBlock | None:
-        """Return the list with other ``fields`` at some places, each of the same name.
+        """Return a copy with new values for the ``fields`` at the given indexes.
 
-        None where one of them decides how the list is to be taken, or is malformed: then it has to be read as a whole.
+        Return None if a name differs or a value needs validation. The block must then be decoded in full.
         """
         fields, size, lasting = self.fields.copy(), self.size, True
         first = self._first.copy() if len(self._first) == len(fields) else None  # no name is there twice
@@ -149,7 +149,7 @@ class HeaderBlock:
             if first is not None:
                 first[name] = value
             size += len(value) - len(old_value)
-            lasting = lasting and name in _PASSING
+            lasting = lasting and name in _PER_CALL
         other = HeaderBlock.__new__(HeaderBlock)
         other.size = size
         other.fault = self.fault
@@ -157,12 +157,12 @@ class HeaderBlock:
         other.pseudo = self.pseudo
         other.fields = fields
         first = dict(reversed(fields)) if first is None else first
-        other._first = first  # noqa: SLF001 - it is one of its own kind
+        other._first = first  # noqa: SLF001 - same class
         other.ok = self.ok
         other.encoding = self.encoding
         timeout = first.get(b"grpc-timeout")
         other.timeout = None if timeout is None else _seconds(timeout)
-        # What holds for one timeout holds for the next, unless one is malformed, or the limit for lists between them.
+        # The parsed request is reusable unless a timeout is malformed, or the size (which has a limit) changed.
         same = lasting and size == self.size and (timeout is None or None not in (self.timeout, other.timeout))
         other.parsed = self.parsed if same else None
         other.metadata = None

@@ -1,11 +1,11 @@
-"""Header blocks: HPACK by the ``hpack`` package, and what makes it cheap for gRPC.
+"""HPACK (RFC 7541), with caches for the header lists that gRPC repeats.
 
-Nearly every call of a connection sends the same few header lists. So the constant part of a list is a
-:class:`HeaderTemplate` whose encoded bytes are kept, and a received block that has been decoded before is not decoded
-again. Both memories are valid only while the dynamic table that they refer to has not changed; it changes a few dozen
-times in a connection's life, because everything that varies (metadata, timeouts) travels as a literal that is never
-added to the table, and templates are added only while there is room (RFC 7541 §2.3.2: an insertion into a full table
-evicts, and would invalidate every index that we remember).
+The constant part of a sent list is a :class:`HeaderTemplate` whose encoding is cached, and so are decoded blocks. Both
+caches are valid only while the dynamic table is unchanged. It rarely changes: variable fields (metadata, timeouts) are
+literals without indexing, and templates are indexed only while that evicts nothing (§2.3.2).
+
+The encoder, the tables and the Huffman code are those of the ``hpack`` package. Its decoder is too slow, at 5 µs per
+field.
 """
 
 from __future__ import annotations
@@ -26,15 +26,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 
-# The fields of header blocks as they stand in the bytes (RFC 7541 §5, §6).
-#
-# The tables and the Huffman code are those of the ``hpack`` package. Its decoder is not: it takes 5 µs a field, and a
-# call may carry fifty.
-
 _ENTRY_OVERHEAD: Final = 32  # RFC 7541 §4.1
 _STATIC: Final = HeaderTable.STATIC_TABLE
 _DYNAMIC: Final = 0x81 + len(_STATIC)
-"""The byte that stands for the newest entry of the dynamic table; those of the static one come before it."""
+"""The one-byte index of the newest dynamic entry. The static entries precede it."""
 
 
 class TableEntries(list[Any]):
@@ -46,15 +41,14 @@ class TableEntries(list[Any]):
     __slots__ = ()
 
     def appendleft(self, entry: Field) -> None:
-        """Enter a field, as hpack does."""
+        """Insert a field at the front, as hpack expects of its deque."""
         self.insert(0, entry)
 
 
 class FieldReader:
-    """Reads the blocks of one connection, in the order of their arrival, with the ``table`` that they refer to.
+    """Decodes the header blocks of one connection, in order, against its dynamic ``table``.
 
-    ``size`` is that of the last list, as HTTP/2 counts it (RFC 9113 §6.5.2), ``ends`` say where each of its fields
-    ends in the block. The table may have ``max_table_size`` bytes, a list ``max_list_size``.
+    ``size`` is the last list's size (RFC 9113 §6.5.2), and ``ends`` are the end offsets of its fields in the block.
     """
 
     __slots__ = ("_max_table_size", "ends", "max_list_size", "size", "table")
@@ -70,8 +64,8 @@ class FieldReader:
     def read(self, block: bytes) -> list[Field]:
         """Return the fields of a block.
 
-        Raises :class:`hpack.HPACKError` or :class:`IndexError` when there is no such list; of the former,
-        :class:`hpack.OversizedHeaderListError` while it is read, so that a bomb (CVE-2016-6581) is never put together.
+        Raises :class:`hpack.HPACKError` or :class:`IndexError` if it is invalid. The size limit is enforced while
+        decoding, which defeats HPACK bombs (CVE-2016-6581).
         """
         dynamic = self.table.dynamic_entries
         fields: list[Field] = []
@@ -79,8 +73,8 @@ class FieldReader:
         position, end, room = 0, len(block), self.max_list_size
         while position < end:
             first = block[position]
-            # The two kinds that nearly all fields are of stand here, without a call for each: an index of one byte
-            # (§6.1), and a literal that enters no table, of a short name and a short value without Huffman (§6.2.2).
+            # The two common cases are inlined: a one-byte index (§6.1), and a short literal without indexing or Huffman
+            # coding (§6.2.2).
             if 0x80 < first < 0xFF:
                 field = _STATIC[first - 0x81] if first < _DYNAMIC else dynamic[first - _DYNAMIC]
                 position += 1
@@ -110,9 +104,9 @@ class FieldReader:
         return fields
 
     def literal(self, block: bytes, position: int) -> tuple[Field, int]:
-        """Return the field that begins there, names itself and enters no table, and where it ends; raises as above."""
+        """Decode the unindexed literal with a new name at ``position``. Return it and its end offset."""
         size = block[position + 1]
-        # A longer integer, or Huffman, says so with a byte of 0x7F or more.
+        # A byte of 0x7F or more means a longer integer, or Huffman coding.
         if size < 0x7F:
             value = position + 2 + size
             length = block[value]
@@ -122,7 +116,7 @@ class FieldReader:
         return self._field(block, position)
 
     def _field(self, block: bytes, position: int) -> tuple[Field, int]:
-        """Return the field of any kind that begins there, and where it ends."""
+        """Decode any field at ``position``. Return it and its end offset."""
         first = block[position]
         if first >= 0x80:
             index, position = _integer(block, position, 0x7F)
@@ -139,7 +133,7 @@ class FieldReader:
         return (name, value), position
 
     def _resize(self, block: bytes, position: int) -> int:
-        """Take a change of the table size (§6.3), and return where it ends."""
+        """Apply a dynamic table size update (§6.3), and return its end offset."""
         size, position = _integer(block, position, 0x1F)
         if size > self._max_table_size:
             raise HPACKDecodingError("a table size above the setting")
@@ -147,11 +141,11 @@ class FieldReader:
         return position
 
 
-def _integer(block: bytes, position: int, most: int) -> tuple[int, int]:
-    """Return an integer whose first byte has room for ``most`` (§5.1), and where it ends."""
-    value = block[position] & most
+def _integer(block: bytes, position: int, mask: int) -> tuple[int, int]:
+    """Decode an integer with the prefix ``mask`` (§5.1). Return it and its end offset."""
+    value = block[position] & mask
     position += 1
-    if value < most:
+    if value < mask:
         return value, position
     # Five more bytes hold any size of ours; without a limit, an integer could be as long as the block.
     for shift in range(0, 35, 7):
@@ -177,15 +171,15 @@ def _string(block: bytes, position: int) -> tuple[bytes, int]:
 MAX_TABLE_SIZE: Final = 4096
 """Bytes of dynamic table that we use or let the peer use (RFC 7541 §4.1; the protocol's own default)."""
 
-_REMEMBERED: Final = 65_536
-"""Bytes of blocks of one connection that are remembered."""
-_REMEMBERED_BLOCKS: Final = 128
+_CACHE_BYTES: Final = 65_536
+"""Bytes of decoded blocks cached per connection."""
+_CACHE_BLOCKS: Final = 128
 _SMALL: Final = 512
-"""Bytes of a block that is remembered beside others of its method; of larger ones only the last is."""
+"""Blocks up to this size are cached by content. Of larger ones, only the last per method is kept."""
 _METHOD: Final = 4
-"""Bytes at the beginning of a block that tell the methods of a client apart whose pseudo headers are in the table."""
+"""The length of the block prefix that distinguishes methods whose pseudo-headers are indexed."""
 _CHANGES: Final = 8
-"""Fields of a list that may differ from the last one without its being read as a whole."""
+"""The most fields in which a block may differ from the previous one and still be decoded incrementally."""
 
 # Values that must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3).
 _SECRET: Final = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"x-api-key"})
@@ -200,9 +194,9 @@ def list_size(fields: Sequence[Field]) -> int:
 
 
 class HeaderTemplate:
-    """A header list that is sent again and again; compared by identity, so make one and keep it.
+    """The constant part of a header list. Compared by identity, so create it once and reuse it.
 
-    Fields that vary go behind it, or, when they must come early, between its pseudo headers and the rest.
+    Variable fields are sent after it, or between its pseudo-headers and the rest.
     """
 
     __slots__ = ("fields", "pseudo", "size")
@@ -232,7 +226,7 @@ class HeaderEncoder:
         if size != self._encoder.header_table_size:
             self._encoder.header_table_size = size
             self._encoded.clear()
-            # Only the smallest and the last may be said: one between them may be above the limit that now holds.
+            # Signal only the smallest and the final size (§4.2): one in between may exceed the current limit.
             due = self._encoder.table_size_changes
             due[:] = [min(due), size] if min(due) < size else [size]
 
@@ -256,7 +250,7 @@ class HeaderEncoder:
         return b"".join(parts)
 
     def _encode_template(self, template: HeaderTemplate) -> tuple[bytes, bytes]:
-        update = self._encoder.encode(())  # a change of the table size that is due: said once, so not remembered
+        update = self._encoder.encode(())  # a pending table size update: sent once, so not cached
         table = self._encoder.header_table
         before = _mark(table)
         room = table.maxsize - list_size(tuple(table.dynamic_entries))
@@ -286,12 +280,11 @@ class HeaderDecoder:
         self._reader = FieldReader(max_list_size, MAX_TABLE_SIZE)
         self._known: dict[bytes, HeaderBlock] = {}
         self._last: dict[bytes, tuple[bytes, list[int], HeaderBlock]] = {}
-        self._room = _REMEMBERED
+        self._room = _CACHE_BYTES
 
     def decode(self, block: bytes) -> HeaderBlock:
         """Return the list of one block; raises :class:`RemoteProtocolError` when it cannot be read."""
-        # The other side of the same: a block that inserted nothing decodes to the same list until the table changes,
-        # and the requests of one stub differ in nothing but their literals. Most calls find their headers decoded.
+        # A block that inserted nothing decodes to the same list until the table changes.
         known = self._known.get(block)
         if known is not None:
             return known
@@ -305,30 +298,30 @@ class HeaderDecoder:
         except hpack.OversizedHeaderListError as error:
             raise RemoteProtocolError(str(error), ErrorCodes.ENHANCE_YOUR_CALM) from error
         except (hpack.HPACKError, IndexError) as error:
-            # Not its text: that may show the address of a buffer, and the peer gets to read this.
+            # Omit the error's text, which may contain a memory address and is sent to the peer.
             reason = f"a header block that is not HPACK: {type(error).__name__}"
             raise RemoteProtocolError(reason, ErrorCodes.COMPRESSION_ERROR) from error
         decoded = HeaderBlock(fields, self._reader.size)
         if _unchanged(table, before):
-            self._remember(block, decoded)
-        elif self._room < _REMEMBERED:
-            self._forget()
+            self._cache(block, decoded)
+        elif self._room < _CACHE_BYTES:
+            self._clear_cache()
         return decoded
 
-    def _remember(self, block: bytes, decoded: HeaderBlock) -> None:
-        size = max(len(block), _REMEMBERED // _REMEMBERED_BLOCKS)
+    def _cache(self, block: bytes, decoded: HeaderBlock) -> None:
+        size = max(len(block), _CACHE_BYTES // _CACHE_BLOCKS)
         if self._room < size:
-            self._forget()
+            self._clear_cache()
         self._room -= size
         if len(block) <= _SMALL:
             self._known[block] = decoded
         if decoded.fault is None:
             self._last[block[:_METHOD]] = block, self._reader.ends, decoded
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         self._known.clear()
         self._last.clear()
-        self._room = _REMEMBERED
+        self._room = _CACHE_BYTES
 
     def _find_similar(self, block: bytes) -> HeaderBlock | None:
         """Return a list that differs from the last one of its method in a few values; only those are read.
@@ -353,7 +346,7 @@ class HeaderDecoder:
             if number == len(ends) or number < before or len(changes) == _CHANGES:
                 return None
             start += (ends[number - 1] if number else 0) - at
-            # What enters the table, and what is named by its place there, is no value that varies.
+            # Only unindexed literals with a new name may differ.
             if start >= len(block) or block[start] & 0xEF:
                 return None
             field, start = self._reader.literal(block, start)
@@ -365,9 +358,9 @@ class HeaderDecoder:
 
 
 def _first_difference(old: bytes, at: int, ends: list[int], number: int, block: bytes, start: int) -> int:
-    """Return the number of the first field of ``old``, from ``number`` on, that does not stand in ``block`` as well.
+    """Return the index of the first field of ``old``, from ``number`` on, that differs in ``block``.
 
-    That field begins in ``old`` at ``at``, and what to compare it with in ``block`` at ``start``.
+    Field ``number`` starts at offset ``at`` in ``old`` and at ``start`` in ``block``.
     """
     low, high = number, len(ends)
     while low < high:
@@ -401,7 +394,7 @@ def _is_indexed(table: HeaderTable, name: bytes, value: bytes) -> bool:
 
 
 def _literal(name: bytes, value: bytes) -> bytes:
-    """Encode a field that enters no table; a secret says so to every proxy on the way (RFC 7541 §6.2.2, §6.2.3)."""
+    """Encode a literal without indexing, or never-indexed for a secret (RFC 7541 §6.2.2, §6.2.3)."""
     first = 0x10 if name in _SECRET else 0x00
     size, length = len(name), len(value)
     if size < 0x7F and length < 0x7F:

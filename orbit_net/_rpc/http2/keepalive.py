@@ -1,4 +1,4 @@
-"""Keepalive: whether the peer is still there, and how often it may ask us (gRFC A8, A9). Pure: time is an argument."""
+"""Keepalive pings and their enforcement on a server (gRFC A8, A9). Sans-IO: the time is an argument."""
 
 from __future__ import annotations
 
@@ -15,25 +15,26 @@ from orbit_net.errors import RemoteProtocolError
 _NEVER: Final = float("inf")
 
 LEAST_TIME: Final = 10.0
-"""Seconds: a client that asks for a shorter keepalive time gets this one (gRFC A8, "Basic Keepalive")."""
+"""The minimum keepalive time of a client, in seconds (gRFC A8, "Basic Keepalive")."""
 LEAST_TIME_OF_PINGS: Final = 300.0
-"""Seconds between two pings that any server of gRPC permits (gRFC A8, "Server Enforcement")."""
+"""gRPC's default minimum interval between a client's pings, in seconds (gRFC A8, "Server Enforcement")."""
 MAX_STRIKES: Final = 2
-"""Pings too early that a server bears; the next one ends the connection (gRFC A8, "Server Enforcement")."""
+"""Early pings that a server tolerates. The next one closes the connection (gRFC A8, "Server Enforcement")."""
 TOO_MANY_PINGS: Final = b"too_many_pings"
-"""The debug data of the GOAWAY that ends it; a client that reads it pings half as often (gRFC A8)."""
+"""The debug data of that GOAWAY. A client that receives it doubles its keepalive time (gRFC A8)."""
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class KeepaliveSettings:
-    """How a client finds out that a silent server is gone (gRFC A8); seconds, or :class:`~datetime.timedelta`.
+    """A client's keepalive settings (gRFC A8), in seconds or as :class:`~datetime.timedelta`.
 
-    ``time`` after the last byte read a PING is sent, and the connection ends unless anything arrives within
-    ``timeout``. It is off (None) by default, because a server may answer unasked pings with a GOAWAY; less than 10 s is
-    raised to 10 s. Without ``permit_without_calls`` only a connection with open calls is tried. ``tcp_time`` is how
-    long a line may be silent before the system asks (``SO_KEEPALIVE``, and as often until it gives up); None leaves the
-    system's setting, two hours as a rule.
+    Args:
+        time: Silence after which a PING is sent; raised to at least 10 s. Off (None) by default, because a server may
+            respond to frequent pings with GOAWAY.
+        timeout: The connection is closed if nothing arrives within this time after the PING.
+        permit_without_calls: Also ping connections without open calls.
+        tcp_time: The idle time and probe interval of TCP keepalive. None keeps the system's setting.
     """
 
     time: OptionalSeconds = optional_seconds(None)
@@ -54,15 +55,16 @@ class KeepaliveSettings:
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class ServerKeepaliveSettings:
-    """How a server finds out that a silent client is gone (gRFC A9), and how often it may be asked (A8).
+    """A server's keepalive (gRFC A9) and ping enforcement (A8), in seconds or as :class:`~datetime.timedelta`.
 
-    Seconds, or :class:`~datetime.timedelta`.
-
-    Two hours of silence cost next to nothing and free what a client left behind that vanished without a word; None
-    never asks. A client may ping once in ``min_ping_interval``, and without open calls once in two hours unless
-    ``permit_without_calls``; sending it data or headers forgives everything. None leaves either to the services of the
-    server: five minutes and False, as in all of gRPC, or 20 s and True where they are Orbit's, whose clients ping every
-    30 s. ``tcp_time`` as in :class:`KeepaliveSettings`.
+    Args:
+        time: Silence after which a PING is sent, or None for never.
+        timeout: The connection is closed if nothing arrives within this time after the PING.
+        min_ping_interval: The shortest allowed interval between a client's pings. Sending headers or data resets the
+            strike count. None means 5 minutes, or 20 s on a server with an Orbit service.
+        permit_without_calls: Allow that rate without open calls too, instead of one ping in two hours. None means
+            False, or True on a server with an Orbit service.
+        tcp_time: The idle time and probe interval of TCP keepalive. None keeps the system's setting.
     """
 
     time: OptionalSeconds = optional_seconds(7_200.0)
@@ -83,7 +85,7 @@ class ServerKeepaliveSettings:
 
 
 class KeepaliveAction(Enum):
-    """What :meth:`Keepalive.act` wants done."""
+    """The action that :meth:`Keepalive.act` requests."""
 
     NOTHING = "nothing"
     PING = "ping"
@@ -91,37 +93,36 @@ class KeepaliveAction(Enum):
 
 
 class Keepalive:
-    """Decides when to ask the peer and when to give it up.
+    """Decides when to send a keepalive ping and when it has timed out. Any received byte counts as a response.
 
-    ``without_calls``: whether a connection without open calls is asked too. Any byte is an answer: a peer that sends
-    is alive, whatever it sends.
+    With ``without_calls``, connections without open calls are pinged too.
     """
 
-    __slots__ = ("_asked_at", "interval", "timeout", "without_calls")
+    __slots__ = ("_ping_sent_at", "interval", "timeout", "without_calls")
 
     def __init__(self, interval: float, timeout: float, *, without_calls: bool) -> None:
         self.interval = interval
         self.timeout = timeout
         self.without_calls = without_calls
-        self._asked_at: float | None = None
+        self._ping_sent_at: float | None = None
 
     def due(self, last_read: float, *, calls: bool) -> float:
-        """Return when :meth:`act` has something to do, should nothing arrive until then."""
-        # Any byte since counts, not the PING's answer alone (gRFC A8): behind a large message the answer comes late.
-        # What was read when the clock said the same came after the PING too: before that, there was silence.
-        if self._asked_at is not None and last_read < self._asked_at:
-            return self._asked_at + self.timeout
+        """Return when :meth:`act` is next due, if nothing arrives before then."""
+        # Any byte counts (gRFC A8), since the acknowledgement may be queued behind a large message. A read with the
+        # ping's own timestamp came after it.
+        if self._ping_sent_at is not None and last_read < self._ping_sent_at:
+            return self._ping_sent_at + self.timeout
         return last_read + self.interval if calls or self.without_calls else _NEVER
 
     def act(self, now: float, last_read: float, *, calls: bool) -> KeepaliveAction:
-        """Return what to do at ``now``; after PING a ping must be sent, after CLOSE the connection is over."""
-        if self._asked_at is not None and last_read >= self._asked_at:
-            self._asked_at = None
+        """Return the action that the caller must take at ``now``."""
+        if self._ping_sent_at is not None and last_read >= self._ping_sent_at:
+            self._ping_sent_at = None
         if now < self.due(last_read, calls=calls):
             return KeepaliveAction.NOTHING
-        if self._asked_at is not None:
+        if self._ping_sent_at is not None:
             return KeepaliveAction.CLOSE
-        self._asked_at = now
+        self._ping_sent_at = now
         return KeepaliveAction.PING
 
 
@@ -142,13 +143,12 @@ class PingStrikes:
         self._last = -_NEVER
 
     def ping(self, now: float, *, calls: bool, answered: bool) -> None:
-        """Judge a PING; raises :class:`RemoteProtocolError` for one too many.
+        """Count a PING. Raises :class:`RemoteProtocolError` after too many early ones.
 
-        ``answered``: data or headers were sent since the one before, and this may measure how fast they came.
+        ``answered`` means that we sent data or headers since the previous ping.
         """
         last, self._last = self._last, now
-        # gRFC A8: after data or headers of ours the strikes begin anew, for a PING
-        # then measures the line (bandwidth probes).
+        # gRFC A8: sending data or headers resets the strikes, which allows BDP pings.
         if answered:
             self.strikes = 0
             return

@@ -1,7 +1,7 @@
-"""Counters against floods: pure, with the time as an argument.
+"""Rate limits against HTTP/2 flood attacks. Sans-IO: the time is an argument.
 
-Each bucket answers one kind of abuse with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). What an honest and busy peer
-sends in proportion to real traffic never counts: acknowledgements, pings between data, window updates for what we sent.
+Exceeding one ends the connection with GOAWAY(ENHANCE_YOUR_CALM) (RFC 9113 §10.5). Frames in proportion to real traffic
+are not counted: acknowledgements, pings between data, and window updates for data that we sent.
 """
 
 from __future__ import annotations
@@ -22,14 +22,18 @@ if TYPE_CHECKING:
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class FloodLimits:
-    """How much of what costs us more than the peer is borne before the connection is ended.
+    """Per-connection limits against HTTP/2 floods. Exceeding a rate or count closes the connection.
 
-    ``resets`` are RST_STREAM frames received for streams on which no DATA of ours was sent (CVE-2023-44487), and those
-    that the peer's own errors make us send (CVE-2025-8671): taking the first reply and leaving is no abuse. Neither is
-    a reset at the call's deadline, or of a stream that has been open for ``reset_grace`` seconds.
-    ``control`` frames are PING, SETTINGS, PRIORITY and unknown ones (CVE-2019-9512, -9513, -9515); ``empty`` is how
-    many DATA frames in a row may carry nothing (CVE-2019-9518); ``control_backlog`` is how many bytes of unsent answers
-    are held before reading pauses.
+    Args:
+        resets: The burst of stream resets: received before we sent any DATA on the stream (CVE-2023-44487), or provoked
+            by the peer's errors (CVE-2025-8671). A reset at the call's deadline is not counted.
+        resets_per_second: The sustained rate of those resets.
+        control: The burst of PING, SETTINGS, PRIORITY and unknown frames (CVE-2019-9512, -9513, -9515).
+        control_per_second: The sustained rate of those frames.
+        empty: Consecutive empty DATA frames (CVE-2019-9518).
+        continuations: CONTINUATION frames per header block.
+        control_backlog: Bytes of unsent control frames above which reading pauses.
+        reset_grace: Seconds after which the reset of an open stream is no longer counted.
     """
 
     resets: int = 200
@@ -61,7 +65,7 @@ class TokenBucket:
         self._filled_at: float | None = None
 
     def take(self, now: float, tokens: float = 1) -> bool:
-        """Take tokens; False, and none is taken, when there are too few."""
+        """Take ``tokens``. If there are too few, take none and return False."""
         if self._filled_at is not None:
             self.tokens = min(self.size, self.tokens + (now - self._filled_at) * self.rate)
         self._filled_at = now
@@ -76,7 +80,7 @@ class TokenBucket:
 
 
 _UPDATES_PER_FRAME: Final = 4
-"""Window updates that one DATA frame of ours may honestly cause: stream and connection, at its start and its end."""
+"""Window updates that one of our DATA frames may legitimately cause: two each for stream and connection."""
 _SHORTEST_TIMEOUT: Final = 0.005
 """Seconds. A shorter timeout does not excuse a reset: a flood could attach one to each request."""
 _LONGEST_LAG: Final = 2.0
@@ -84,10 +88,10 @@ _LONGEST_LAG: Final = 2.0
 
 
 class FloodGuard:
-    """Counts what one peer does; each method raises :class:`RemoteProtocolError` when a limit is passed.
+    """Applies :class:`FloodLimits` to one peer. Methods raise :class:`RemoteProtocolError` when one is exceeded.
 
-    ``answered``: headers or data were sent since the last PING. ``strikes`` judges the pings too, where there is one.
-    ``overloaded``: the latest unanswered call that the peer cancelled was one that it had waited for.
+    ``answered``: we sent headers or data since the last PING. ``overloaded``: the peer had waited for the last
+    unanswered call that it cancelled. ``strikes``, if given, also enforces the keepalive policy.
     """
 
     __slots__ = (
@@ -139,20 +143,16 @@ class FloodGuard:
             self.reset()
 
     def call_opened(self) -> None:
-        """Allow the headers and trailers that may come for a call of ours after we have given it up."""
+        """Allow the headers and trailers that may arrive for one of our calls after we have cancelled it."""
         self.useful += 2
 
     def call_completed(self) -> None:
-        """Allow one more reset for a call that was answered: who uses the answers may also abandon some."""
+        """Allow one more reset for each completed call."""
         self._resets.give(1)
         self.answered = True
 
     def call_unserved(self) -> None:
-        """Allow what may come for a call that was answered from its headers alone, before the answer has left.
-
-        It has cost no more than those: should its client reset it on the way, that is no flood, nor is the window that
-        some clients open with each call.
-        """
+        """Allow a reset and window updates for a call that was rejected from its headers alone, which cost little."""
         self.call_completed()
         self.data_sent(1)
 
@@ -162,9 +162,9 @@ class FloodGuard:
             raise _calm(f"more than {self.limits.control} control frames (FloodLimits.control)")
 
     def rider(self) -> None:
-        """Count a frame that honest peers send along with useful ones, unless as many of those came before it.
+        """Count a frame that normally accompanies useful ones. Each useful frame pays for one.
 
-        That is a PING (bandwidth probes ride on data), or a RST_STREAM for a call that was answered before it came.
+        These are PINGs (BDP probes) and frames that crossed the end of their stream.
         """
         # The credit is bounded too, or an hour of honest calls would pay for a flood.
         if self.useful:
@@ -173,7 +173,7 @@ class FloodGuard:
             self.control()
 
     def ping(self, *, calls: bool) -> None:
-        """Count a PING; ``calls`` tells whether the peer has calls open."""
+        """Count a PING. ``calls`` is whether the peer has open calls."""
         if self._strikes is not None:
             self._strikes.ping(self.now, calls=calls, answered=self.answered)
             self.answered = False
@@ -181,16 +181,14 @@ class FloodGuard:
 
     def window_update(self) -> None:
         """Count a WINDOW_UPDATE that no DATA of ours explains."""
-        # A slow reader sends its updates late and all at once, and a client that reads in small
-        # pieces sends many: what our own frames explain is free. A WINDOW_UPDATE for nothing is as
-        # cheap to send as a PING, and as dear to take.
+        # A slow reader legitimately sends many updates late and in bursts, so those that our DATA explains are free.
         if self._due_updates:
             self._due_updates -= 1
         elif not self._updates.take(self.now):
             raise _calm(f"more than {self.limits.control} window updates for nothing (FloodLimits.control)")
 
     def data_sent(self, frames: int) -> None:
-        """Allow the window updates that our own DATA frames will cause, however late and many at once they come."""
+        """Allow the window updates that ``frames`` of our DATA frames will cause."""
         self._due_updates += frames * _UPDATES_PER_FRAME
         self.answered = True
 

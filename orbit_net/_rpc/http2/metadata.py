@@ -1,7 +1,7 @@
-"""Metadata and the status message as they stand in header fields.
+"""Encoding and decoding of gRPC metadata and status messages as header fields.
 
-Source: PROTOCOL-HTTP2, "Custom-Metadata" and "Status-Message"; strict where a lenient reader would hide an error:
-base64 is checked, comma-joined binary values are split, and what a user gives is validated before anything is sent.
+Source: PROTOCOL-HTTP2, "Custom-Metadata" and "Status-Message". Base64 is checked, comma-joined binary values are split,
+and users' metadata is validated before anything is sent.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ from orbit_net.errors import MetadataError
 
 MetadataValue = str | bytes
 MetadataLike = Mapping[str, MetadataValue] | Collection[tuple[str, MetadataValue]]
-"""What users give: ``str`` values, or ``bytes`` under keys that end in ``-bin``; a key may occur more than once."""
+"""Metadata to send: ``str`` values, or ``bytes`` under keys that end in ``-bin``. Keys may repeat."""
 
 Metadata = MultiDict[MetadataValue]
-"""What users get: a multi-dict with the same rule for values."""
+"""Received metadata: a multi-dict with the same value types."""
 
 _KEY = re.compile(r"[0-9a-z_.\-]+").fullmatch
 _FORBIDDEN: Final = frozenset({"connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"})
-"""What makes a message malformed (RFC 9113 §8.2.2): the peer would end the call, or worse, for it."""
+"""Connection-specific headers, which make a message malformed (RFC 9113 §8.2.2)."""
 _RESERVED: Final = frozenset({"te", "content-type", "content-length", "user-agent", "host"})
-"""What the protocol says itself; a content-length that does not match makes a message malformed too (§8.1.1)."""
-_OURS_TO_SAY: Final = frozenset({"grpc-retry-pushback-ms"})
-"""Reserved names that applications set: a server says when it may be tried again (gRFC A6, "Pushback")."""
+"""Headers that belong to the protocol. A wrong content-length also makes a message malformed (§8.1.1)."""
+_ALLOWED_GRPC_KEYS: Final = frozenset({"grpc-retry-pushback-ms"})
+"""``grpc-`` names that applications may set (gRFC A6, "Pushback")."""
 _SECRET = re.compile(r"auth|cookie|credential|jwt|key|pass|secret|session|signature|token").search
-"""Keys whose values are shown in no text of ours."""
+"""Keys whose values never appear in error messages."""
 _NOT_METADATA: Final = frozenset(name.encode() for name in _RESERVED | _FORBIDDEN)
 _UNSAFE = re.compile(rb"\A |[^ -$&-~]| \Z")
-"""Blanks at the ends too: with them a field is malformed (RFC 9113 §8.2.1), and what is on the way may cut them off."""
+"""Bytes to percent-encode, including leading and trailing spaces, which are invalid (RFC 9113 §8.2.1)."""
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
 
 
@@ -51,12 +51,12 @@ def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
     except MetadataError:
         raise
     except (TypeError, ValueError):  # not shown: it may hold a password
-        text = f"metadata is a mapping, or pairs of a key and a value, and not this {type(metadata).__name__}"
+        text = f"metadata must be a mapping or pairs of a key and a value, not this {type(metadata).__name__}"
         raise MetadataError(text) from None
 
 
 def _encode_pair(key: Any, value: Any) -> tuple[bytes, bytes]:
-    name = _encode_key(key) if isinstance(key, str) else _refuse_key(key)
+    name = _encode_key(key) if isinstance(key, str) else _reject_key(key)
     if name[-4:] == b"-bin":
         if not isinstance(value, (bytes, bytearray)):
             raise MetadataError(f"metadata {key!r}: a key that ends in -bin takes bytes, not {type(value).__name__}")
@@ -73,15 +73,15 @@ def _encode_pair(key: Any, value: Any) -> tuple[bytes, bytes]:
 @lru_cache(maxsize=1_024)  # a program has few keys, and sends them with each call
 def _encode_key(key: str) -> bytes:
     if _KEY(key) is None:
-        _refuse_key(key)
-    if (key.startswith("grpc-") and key not in _OURS_TO_SAY) or key in _RESERVED:
+        _reject_key(key)
+    if (key.startswith("grpc-") and key not in _ALLOWED_GRPC_KEYS) or key in _RESERVED:
         raise MetadataError(f"metadata key {key!r} is reserved for the protocol")
     if key in _FORBIDDEN:
         raise MetadataError(f"metadata key {key!r} belongs to a connection of HTTP/1 and is forbidden in HTTP/2")
     return key.encode()
 
 
-def _refuse_key(key: Any) -> NoReturn:
+def _reject_key(key: Any) -> NoReturn:
     raise MetadataError(f"metadata key {key!r}: only the characters 0-9 a-z _ - . are allowed")
 
 
@@ -127,7 +127,7 @@ def encode_binary(value: bytes) -> bytes:
 
 def decode_binary(value: bytes) -> bytes:
     """Return the bytes of padded or unpadded base64; raises :class:`ValueError` for anything else."""
-    # "Implementations MUST accept padded and un-padded values" (gRPC over HTTP/2); the sender's choice says nothing.
+    # gRPC over HTTP/2 requires accepting both padded and unpadded values.
     bare = value.strip(b" ")
     try:
         return a2b_base64(bare + b"=" * (-len(bare) % 4), strict_mode=True)
@@ -136,7 +136,7 @@ def decode_binary(value: bytes) -> bytes:
 
 
 def encode_message(message: str) -> bytes:
-    """Percent-encode a status message: UTF-8, all but space…~ escaped, and ``%`` and blanks at the ends too."""
+    """Percent-encode a status message as UTF-8: ``%``, bytes outside printable ASCII, and spaces at either end."""
     return _UNSAFE.sub(lambda match: b"%%%02X" % match[0][0], message.encode("utf-8", "replace"))
 
 

@@ -1,4 +1,4 @@
-"""Responses that are not gRPC: what a proxy or a web server says in the place of the server that was asked.
+"""Mapping of non-gRPC responses, such as a proxy's error page, to a status.
 
 Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*; media types by RFC 9110 §8.3.1.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _MEDIA_TYPE: Final = b"application/grpc"
 _ENOUGH: Final = 1_024
-"""Bytes of a body that are looked at; a longer one ends the call without waiting for the rest."""
+"""Bytes of the body that are kept. A longer body ends the call without waiting for the rest."""
 _LINE: Final = 200
 """Characters of its first line that go into a status."""
 
@@ -31,7 +31,7 @@ def is_grpc(content_type: bytes | None) -> bool:
 
 
 def http_fault(block: HeaderBlock) -> tuple[Status, str] | None:
-    """Return the status and the text that a response without ``grpc-status`` has by its headers, None for nothing."""
+    """Return the status and message for a response without ``grpc-status``, or None if its headers are valid gRPC."""
     http_status = block.pseudo.get(b":status", b"")
     if http_status != b"200":
         return status_from_http(http_status), f"HTTP status {http_status.decode('latin-1')} without grpc-status"
@@ -43,7 +43,7 @@ def http_fault(block: HeaderBlock) -> tuple[Status, str] | None:
 
 
 class NonGrpcBody(Deframer):
-    """Takes the place of the deframer for a body that is no messages: keeps the beginning of it, for the status."""
+    """Replaces the deframer for a non-gRPC body, and keeps its start for the status message."""
 
     __slots__ = ("_body", "_headers")
 
@@ -53,15 +53,17 @@ class NonGrpcBody(Deframer):
         self._body = b""
 
     def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
-        """Keep what there is room for; raises :class:`MessageError` as soon as that is enough."""
+        """Buffer the start of the body. Raises :class:`MessageError` once there is enough."""
         self._body += data[position : min(end, position + _ENOUGH - len(self._body))]
         if len(self._body) >= _ENOUGH:
             raise self._error()
 
     def finish(self, trailers: HeaderBlock | None) -> HeaderBlock:
-        """Return the block that says how the call ended; raises :class:`MessageError` when it is for HTTP to say."""
+        """Return the block with an error ``grpc-status``, or raise :class:`MessageError` with the mapped HTTP
+        status.
+        """
         for block in (trailers, self._headers):
-            # A body that is no messages is not OK, whatever it says.
+            # A non-gRPC body is never OK, whatever its grpc-status.
             if block is not None and block.get(b"grpc-status") not in (None, b"0"):
                 return block
         raise self._error()
@@ -70,13 +72,13 @@ class NonGrpcBody(Deframer):
         fault = http_fault(self._headers)
         assert fault is not None
         status, text = fault
-        # A compressed body has no line that anybody could read.
+        # A compressed body is not readable text.
         line = "" if self._headers.get(b"content-encoding") else _first_line(self._body)
         return MessageError(status, f"{text}: {line}" if line else text)
 
 
 def _first_line(body: bytes) -> str:
-    """Return the first line with something on it, made printable and cut."""
+    """Return the first non-empty line, escaped and truncated."""
     lines = body.decode("utf-8", "replace").strip().splitlines()
     line = printable(lines[0]) if lines else ""
     return line if len(line) <= _LINE else line[: _LINE - 1] + "…"

@@ -1,8 +1,7 @@
-"""What is to be sent: control frames first, then the data of all streams in turn.
+"""The send scheduler: control frames first, then DATA round-robin among streams.
 
-One turn of a stream is one frame, so a large message delays a small one on another stream by at most a frame. A stream
-whose own window is closed waits outside; when the connection's window is closed, streams with data wait together, and
-those that only have to end may still do so.
+Each stream sends one frame per turn, so a large message delays other streams by at most a frame. A stream leaves the
+rotation while its window is closed. While the connection's window is closed, streams can still send their end.
 """
 
 from __future__ import annotations
@@ -26,15 +25,15 @@ if TYPE_CHECKING:
 
 
 _BULK: Final = 16_384
-"""Bytes from which on a piece is written from where it lies: to copy a smaller one costs less than to name it."""
+"""Pieces of at least this size are written as views. Copying is cheaper for smaller ones."""
 
 
 class Outbox:
-    """The bytes and streams that wait for the writer of one connection.
+    """The queued control frames and ready streams of one connection.
 
-    ``window`` is the connection's send window, ``grants`` how often the peer opened it. ``finished`` collects streams
-    whose last byte has been taken, ``drained`` the watched ones whose queue has fallen to ``low_water``: the connection
-    empties both lists after each take.
+    ``window`` is the connection's send window, and ``grants`` counts its WINDOW_UPDATEs. ``finished`` collects streams
+    whose last byte was taken, and ``drained`` watched streams whose queue fell to ``low_water``. The connection empties
+    both lists.
     """
 
     __slots__ = (
@@ -74,7 +73,7 @@ class Outbox:
 
     @property
     def crowded(self) -> bool:
-        """Whether the streams together have so much queued that the next has to wait for its turn."""
+        """Whether the data queued on all streams has reached the high-water mark."""
         return self.data_size >= self.high_water
 
     @property
@@ -83,27 +82,26 @@ class Outbox:
         return bool(self._control or self._ready)
 
     def control(self, frame: bytes) -> None:
-        """Queue a frame that no window holds back; HEADERS too, in the order of their encoding."""
+        """Queue a frame that is not flow-controlled. HEADERS must be queued in the order of their encoding."""
         self._control.append(frame)
         self.control_size += len(frame)
 
     def schedule(self, stream: Stream) -> None:
-        """Give a stream that has something to send its place in the queue."""
-        # A stream without window has no turn, but its end may need none: trailers and an empty END_STREAM are no
-        # payload (RFC 9113 §6.9).
+        """Add a stream with pending output to the rotation."""
+        # Trailers and an empty END_STREAM need no window (RFC 9113 §6.9).
         if not stream.queued and (stream.send_window > 0 or not stream.out_size):
             stream.queued = True
             self._ready.append(stream)
 
     def drop(self, stream: Stream) -> None:
-        """Forget what a stream wanted to send. It leaves the queue when its turn comes."""
+        """Discard a stream's pending output. It leaves the rotation at its next turn."""
         self.data_size -= stream.discard_output()
         self._starved.pop(stream.id, None)
         if stream.watched:
             self._note_drained(stream)
 
     def clear(self) -> None:
-        """Send nothing of what is queued: the connection is lost."""
+        """Discard all queued output, because the connection is lost."""
         self._control.clear()
         self._ready.clear()
         self._starved.clear()
@@ -113,7 +111,7 @@ class Outbox:
         """The peer allows ``increment`` more bytes on the connection."""
         self.window += increment
         self.grants += 1
-        # In the order in which they ran out, and behind those whose turn it is anyway.
+        # Blocked streams rejoin the rotation at its end, in order.
         if self.window > 0 and self._starved:
             self._ready.extend(self._starved.values())
             self._starved.clear()
@@ -142,8 +140,8 @@ class Outbox:
         size = min(stream.out_size, stream.send_window, self.window, self.max_frame_size)
         stream.queued = False
         if stream.out_size:
-            # Its own window is closed: it comes back with its WINDOW_UPDATE. If the
-            # connection's is, it waits in line for that.
+            # Blocked by a window. The stream's WINDOW_UPDATE reschedules it, or the connection's releases it from
+            # _starved.
             if size <= 0:
                 self._park(stream)
                 return 0

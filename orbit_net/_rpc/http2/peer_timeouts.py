@@ -1,4 +1,4 @@
-"""How long a peer may take over its formalities, and over reading what it asked for. Pure; the time is an argument."""
+"""Timeouts for slow peers: handshake, incomplete frames and stalled streams. Sans-IO: the time is an argument."""
 
 from __future__ import annotations
 
@@ -21,13 +21,14 @@ if TYPE_CHECKING:
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class PatienceSettings:
-    """How long a slow peer is waited for; seconds, or :class:`~datetime.timedelta`.
+    """Timeouts for slow peers, in seconds or as timedeltas. Also named ``PeerTimeoutSettings``.
 
-    ``handshake`` is for everything up to the peer's SETTINGS, the handshake of TLS included, and ``frame`` for a header
-    block, or any other frame than DATA, from its first byte to its last: 10 s are long on any line, and whoever takes
-    longer on purpose holds memory and a socket. ``acknowledgement`` is for our SETTINGS (RFC 9113 §6.5.3).
-    ``stall`` is for a reader: a stream that its peer's windows let send nothing for 60 s is reset
-    (CVE-2019-9511, CVE-2019-9517), infinity waits for ever.
+    Args:
+        handshake: From connecting until the peer's SETTINGS, including the TLS handshake.
+        frame: From the first to the last byte of a header block or a non-DATA frame.
+        acknowledgement: Until the peer acknowledges our SETTINGS (RFC 9113 §6.5.3).
+        stall: A stream that the peer's windows block for this long is reset (CVE-2019-9511, CVE-2019-9517). Infinity
+            disables it.
     """
 
     handshake: Seconds = seconds(10.0)
@@ -40,11 +41,10 @@ class PatienceSettings:
 
 
 class PeerTimeouts:
-    """Watches one :class:`~orbit_net._rpc.http2.connection.Connection`; ``born`` is when it was made.
+    """Applies the peer timeouts to one connection, which was created at ``born``.
 
-    :meth:`check` has to be called at :meth:`due` at the latest. That is a turn in every ``frame`` seconds even when
-    nothing is slow, so that no frame and no message has to start a clock: what began since the last turn is not yet
-    due at the next. While it is :attr:`quiet`, no turn is needed until something is read or a stream is opened.
+    Call :meth:`check` no later than :meth:`due`. It polls at the shortest timeout, so that no frame or message has to
+    start a timer. While :attr:`quiet`, no check is needed until the next read or new stream.
     """
 
     __slots__ = ("_born", "_settings", "_stalled", "_wire")
@@ -57,7 +57,7 @@ class PeerTimeouts:
 
     @property
     def quiet(self) -> bool:
-        """Whether nothing is under way that could take too long."""
+        """Whether no timeout is pending."""
         wire = self._wire
         settled = wire.peer.received and wire.state.settings_acknowledged and wire.unfinished_since is None
         return settled and not wire.streams and not wire.outbox.data_size
@@ -75,19 +75,19 @@ class PeerTimeouts:
         return min([due, *[since + settings.stall for _, since in self._stalled.values()]])
 
     def check(self, now: float) -> list[Event]:
-        """End what has taken too long, streams or the connection, and return the events for that."""
+        """Fail the streams or the connection that have timed out, and return the events."""
         try:
-            self._check_formalities(now)
+            self._check_connection(now)
         except RemoteProtocolError as error:
             return self._wire.fail(error)
-        text = f"the peer let nothing be sent for {self._settings.stall:g} s (PatienceSettings.stall)"
+        text = f"the peer's flow-control window stayed closed for {self._settings.stall:g} s (PatienceSettings.stall)"
         stalled = self._find_stalled(now)
         return self._wire.break_streams(stalled, ErrorCodes.ENHANCE_YOUR_CALM, text, Status.RESOURCE_EXHAUSTED)
 
-    def _check_formalities(self, now: float) -> None:
-        """Raise :class:`RemoteProtocolError` when the connection is over.
+    def _check_connection(self, now: float) -> None:
+        """Raise :class:`RemoteProtocolError` if the handshake, the SETTINGS acknowledgement or a frame has timed out.
 
-        Before the peer's SETTINGS it ends with NO_ERROR: the peer broke no rule, it is late.
+        A handshake timeout uses NO_ERROR, since the peer has violated no rule.
         """
         settings, wire = self._settings, self._wire
         if not wire.peer.received:
@@ -101,7 +101,7 @@ class PeerTimeouts:
             raise RemoteProtocolError(f"a frame or header block took more than {settings.frame:g} s")
 
     def _find_stalled(self, now: float) -> list[Stream]:
-        """Compare what the peer has granted with the last turn; a grant is progress, however small."""
+        """Return the streams that have been blocked for too long. Any WINDOW_UPDATE counts as progress."""
         wire, before = self._wire, self._stalled
         if not wire.outbox.data_size:
             if before:
@@ -111,14 +111,12 @@ class PeerTimeouts:
         found = []
         for stream in wire.streams.values():
             queued = stream.out_size or stream.held
-            # A client asks for 100 large responses and never opens a window for them (CVE-2019-9511, CVE-2019-9517).
-            # Each response stays in our memory for as long as the client likes, and its handler waits for room.
-            # Only a window that is closed is held against it: what is queued while both are open waits for the network,
-            # and a peer that lets the network stall is found by the writer, which does not come on.
+            # A client that requests large responses and never opens its windows would pin them in memory
+            # (CVE-2019-9511, CVE-2019-9517). Only closed windows count here: the driver detects a peer that does not
+            # read the socket.
             if not queued or (stream.send_window > 0 and wire.outbox.window > 0):
                 continue
-            # The connection's grants count only where it is the connection's window that is closed: those for other
-            # streams are no progress on one whose own is.
+            # Connection-level updates are progress only if the stream's own window is open.
             mark = (stream.grants, wire.outbox.grants if stream.send_window > 0 else None)
             seen, since = before.get(stream.id, (None, now))
             if seen != mark:
@@ -128,3 +126,6 @@ class PeerTimeouts:
                 continue
             self._stalled[stream.id] = (mark, since)
         return found
+
+
+PeerTimeoutSettings = PatienceSettings

@@ -1,4 +1,4 @@
-"""The first bytes of a connection, and what a wrong beginning says about the peer (RFC 9113 §3.4)."""
+"""Recognition of the protocol that a peer uses when its connection preface is wrong (RFC 9113 §3.4)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from orbit_net._rpc.http2.frames import FRAME_HEADER_SIZE, PREFACE, SETTINGS
 
 TELLING: Final = 4
-"""So many bytes tell what a client speaks that does not speak HTTP/2."""
+"""The number of bytes needed to identify a client's protocol."""
 
 _HTTP1: Final = (b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"TRAC")
 
@@ -18,12 +18,12 @@ def is_settings(data: bytes) -> bool:
 
 
 def is_tls(data: bytes) -> bool:
-    """Whether ``data`` begins as a handshake or an alert of TLS does, as far as it goes (RFC 8446 §5.1)."""
+    """Return whether ``data`` could be the start of a TLS handshake or alert record (RFC 8446 §5.1)."""
     return data[:1] in (b"\x15", b"\x16") and data[1:2] in (b"", b"\x03")
 
 
 def describe_plain_client(data: bytes) -> str:
-    """Say what a client speaks that did not begin a handshake of TLS."""
+    """Describe a client that did not start a TLS handshake."""
     if data[:TELLING] == PREFACE[: len(data[:TELLING])]:
         return "the client speaks HTTP/2 in plain text, and this port expects TLS"
     if data.startswith(_HTTP1):
@@ -32,7 +32,7 @@ def describe_plain_client(data: bytes) -> str:
 
 
 def describe_plain_server(data: bytes) -> str:
-    """Say what a server speaks that did not answer a handshake of TLS."""
+    """Describe a server that did not respond with a TLS handshake."""
     if len(data) >= FRAME_HEADER_SIZE and is_settings(data):
         return "the server speaks HTTP/2 in plain text on this port, and this channel expects TLS"
     if data.startswith(b"HTTP/"):
@@ -46,7 +46,7 @@ def _first_line(data: bytes) -> str:
 
 
 def describe_server(data: bytes) -> str:
-    """Say what a server speaks that did not begin with SETTINGS."""
+    """Describe a server whose first frame is not SETTINGS."""
     if is_tls(data):
         return "the server speaks TLS on this port, and this channel is plain text"
     if data.startswith(b"HTTP/"):
@@ -55,7 +55,7 @@ def describe_server(data: bytes) -> str:
 
 
 def describe_client(data: bytes) -> str:
-    """Say what a client speaks that did not begin with the preface."""
+    """Describe a client that did not send the HTTP/2 preface."""
     if is_tls(data):
         return "the client speaks TLS, and this port is plain text"
     if data.startswith(_HTTP1):
@@ -64,14 +64,14 @@ def describe_client(data: bytes) -> str:
 
 
 def describe_cut_client(data: bytes) -> str:
-    """Say what a client speaks that went away after ``data``, before its first frame header was complete."""
+    """Describe a client that disconnected after ``data``, before its first complete frame header."""
     if PREFACE.startswith(data[: len(PREFACE)]):
         return "the connection ended before the client's SETTINGS"
     return describe_client(data)
 
 
 def describe_cut_server(data: bytes) -> str:
-    """Say what a server speaks that went away after ``data``, before its first frame header was complete."""
+    """Describe a server that disconnected after ``data``, before its first complete frame header."""
     if not data[0] and data[3:4] in (b"", bytes((SETTINGS,))) and not any(data[5:]):
         return "the connection ended before the server's SETTINGS"
     return describe_server(data)

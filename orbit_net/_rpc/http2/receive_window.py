@@ -1,8 +1,7 @@
-"""What the peer may still send: one receive window, of a stream or of the connection (RFC 9113 §5.2, §6.9).
+"""One flow-control receive window, of a stream or a connection (RFC 9113 §5.2, §6.9).
 
-Credit goes back when the application takes a message, so unread bytes are bounded by the window. Two rules keep that
-from standing still: a message larger than the window is lent the rest as soon as somebody waits for it, and what a
-stream leaves unread when it is released returns to the connection.
+Credit is returned when the application consumes a message, so the window bounds unread bytes. To avoid deadlock, extra
+credit is lent when a task waits for a message larger than the window.
 """
 
 from __future__ import annotations
@@ -11,10 +10,10 @@ from orbit_net._rpc.http2.frames import MAX_WINDOW
 
 
 class ReceiveWindow:
-    """``size`` bytes in all; ``available`` to the peer now; ``owed`` taken by us and not announced yet.
+    """A window of ``size`` bytes. The peer may send ``available``; ``owed`` are consumed but not yet announced.
 
-    Invariant: ``available + owed + (bytes not taken) == size + lent``. The credit is announced when it reaches half of
-    the size, so that one small message does not cost one WINDOW_UPDATE.
+    Invariant: ``available + owed + (unconsumed bytes) == size + lent``. Credit is announced when it reaches half of the
+    size, so that small messages do not each cost a WINDOW_UPDATE.
     """
 
     __slots__ = ("available", "lent", "owed", "size")
@@ -26,25 +25,25 @@ class ReceiveWindow:
         self.lent = 0
 
     def charge(self, size: int) -> bool:
-        """The peer sent ``size`` bytes; False when it was not allowed to. Nothing is always allowed (§6.9.1)."""
+        """Charge ``size`` received bytes. Return False if they exceed the window; 0 bytes never do (§6.9.1)."""
         self.available -= size
         return self.available >= 0 or not size
 
     def credit(self, size: int) -> int:
-        """The application took ``size`` bytes; return the increment to announce now, or 0."""
-        # What was lent is paid back first: the peer had its credit before the application took anything.
+        """Credit ``size`` consumed bytes. Return the increment to announce now, or 0."""
+        # Repay lent credit first: the peer already has it.
         if self.lent:
             repaid = min(self.lent, size)
             self.lent -= repaid
             size -= repaid
         self.owed += size
-        # At half, and not when it is used up: the other half keeps the line full while the WINDOW_UPDATE travels.
+        # The other half keeps data flowing while the WINDOW_UPDATE is in flight.
         if self.owed * 2 < self.size:
             return 0
         return self._announce()
 
     def lend(self, size: int) -> int:
-        """Make sure that ``size`` bytes may arrive before anything is taken; return the increment to announce, or 0."""
+        """Extend the window so that ``size`` more bytes can arrive. Return the increment to announce, or 0."""
         lacking = min(size, MAX_WINDOW) - self.available
         if lacking <= 0:
             return 0

@@ -1,4 +1,4 @@
-"""What the frames of the peer mean: the receiving half of :class:`orbit_net._rpc.http2.Connection`."""
+"""Handling of received frames: the receiving half of :class:`orbit_net._rpc.http2.Connection`."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ if TYPE_CHECKING:
 
 
 _PAIRS: Final = 64
-"""So many settings count as a frame of their own: a frame may hold thousands, and each costs as much as a ping."""
+"""This many settings count as one more control frame, since a frame may hold thousands."""
 
 
 class ControlFrames:
-    """Handles one frame a call; raises :class:`RemoteProtocolError` for what ends the connection."""
+    """Handles control frames. Raises :class:`RemoteProtocolError` for a connection error."""
 
     __slots__ = ("_goaways", "_guard", "_receiver", "_state", "_streams")
 
@@ -70,7 +70,7 @@ class ControlFrames:
         self._guard = state.guard
 
     def frame(self, kind: int, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
-        """Take a frame that is neither DATA nor part of a header block."""
+        """Handle a frame that is neither DATA nor part of a header block."""
         handle = _FRAMES.get(kind)
         if handle is None:
             self._guard.control()  # RFC 9113 §5.5: unknown types are ignored
@@ -92,7 +92,7 @@ class ControlFrames:
         stream = self._streams.get(stream_id)
         if stream is None:
             self._receiver.check_not_idle(stream_id, "RST_STREAM")
-        # It crossed the end of the stream on the line (RFC 9113 §5.1, "closed"): no fault, and not for nothing either.
+        # The reset crossed the end of the stream (RFC 9113 §5.1, "closed"). Legal, but counted.
         if stream is None or stream.closed:
             self._guard.rider()
             return
@@ -100,8 +100,7 @@ class ControlFrames:
         if not (self._state.client or stream.answered):
             self._guard.call_cancelled(stream.opened_at, stream.timeout, self._state.stream_limit)
         done = stream.receive_phase is Phase.DONE and error_code == ErrorCodes.NO_ERROR and self._state.client
-        # RFC 9113 §8.1: a server that has answered in full may say with NO_ERROR that it wants no more of the request.
-        # The response stands; that this direction was reset is not the call's failure.
+        # RFC 9113 §8.1: after a complete response, NO_ERROR only stops the request. The call has not failed.
         deaf = stream.deaf
         self._state.abandon(stream)
         if not (done or deaf):
@@ -118,12 +117,10 @@ class ControlFrames:
             return
         first = not state.peer.received
         pairs = parse_settings(data, start, end)
-        # The first SETTINGS are every connection's own (§3.4); after it each one is a frame that we must answer
-        # (CVE-2019-9515).
+        # The first SETTINGS frame is mandatory (§3.4). Later ones count toward the flood limit (CVE-2019-9515).
         for _ in range(int(first), 1 + len(pairs) // _PAIRS):
             self._guard.control()
-        # All of a SETTINGS frame holds before it is acknowledged, and nothing is sent in between (RFC 9113 §6.5.3): the
-        # acknowledgement tells the peer from which of our bytes on it may count with its new values.
+        # Apply all values before queueing the acknowledgement (RFC 9113 §6.5.3).
         before = state.peer.initial_window
         state.peer.apply(pairs)
         self._shift_windows(state.peer.initial_window - before)
@@ -180,12 +177,11 @@ class ControlFrames:
             raise RemoteProtocolError(f"GOAWAY on stream {stream_id}")
         if end - start < 8:
             raise RemoteProtocolError(f"GOAWAY of {end - start} bytes", ErrorCodes.FRAME_SIZE_ERROR)
-        # A peer may say GOAWAY several times (RFC 9113 §6.8): a graceful end says it twice, and an error may follow.
+        # GOAWAY may repeat (RFC 9113 §6.8): twice for a graceful shutdown, and again for an error.
         self._guard.control()
         last = int.from_bytes(data[start : start + 4], "big") & MAX_STREAM_ID
         error_code = int.from_bytes(data[start + 4 : start + 8], "big")
-        # Streams above the id were failed as never processed, and may have been sent again elsewhere by now: taking the
-        # word back would have them run twice.
+        # Streams above the previous ID may already have been retried elsewhere: raising it could run them twice.
         if state.goaway_received is not None and last > state.goaway_received:
             raise RemoteProtocolError("GOAWAY with a higher id than the one before")
         state.receive_goaway(last, error_code)
@@ -216,8 +212,7 @@ class ControlFrames:
             return
         stream = self._streams.get(stream_id)
         if stream is None or stream.closed:
-            # Credit for what the peer read before it saw the end; §5.1 has us take
-            # it for a short time, and it costs nothing.
+            # A late update for a closed stream is legal (§5.1).
             if stream is None:
                 self._receiver.check_not_idle(stream_id, "WINDOW_UPDATE")
             return
@@ -233,7 +228,7 @@ class ControlFrames:
 
 
 _FRAMES: Final = {
-    PRIORITY: ControlFrames._priority,  # noqa: SLF001 - one table for all connections, below their class
+    PRIORITY: ControlFrames._priority,  # noqa: SLF001
     RST_STREAM: ControlFrames._reset,  # noqa: SLF001
     SETTINGS: ControlFrames._settings,  # noqa: SLF001
     PUSH_PROMISE: ControlFrames._push_promise,  # noqa: SLF001
@@ -250,12 +245,10 @@ def _word(data: bytes, start: int, end: int, what: str) -> int:
 
 
 _ENDING = 2
-"""How many times the limit of streams may be alive, those included that the client has reset and whose handlers are
-still ending: a client that cancels and calls again at once is honest, one that does nothing else runs into this.
-"""
+"""The limit on streams including reset ones whose handlers are still ending, as a multiple of the stream limit."""
 
 _GAPS = 64
-"""Gaps in the ids of a client that are remembered: an honest one leaves none, or one at the start."""
+"""Gaps in a client's stream IDs that are tracked. A normal client leaves at most one."""
 
 
 class Receiver:
@@ -278,30 +271,26 @@ class Receiver:
         self._skipped: Sequence[tuple[int, int]] = ()
         self.events: list[Event] = []
 
-    # --- DATA ------------------------------------------------------------------------------------
+    # --- DATA ---
 
     def data(self, stream_id: int, flags: int, charge: int, data: bytes, start: int, end: int) -> None:
-        """Take DATA, or a part of it: ``charge`` flow-controlled bytes, of which ``data[start:end]`` is here."""
-        # The connection's window is charged first and whatever becomes of the frame: the peer has counted it when it
-        # sent it (RFC 9113 §6.9), also on a stream that is gone here. From now on each branch either counts the bytes
-        # as unread by a stream, or drops them, which gives them back; a branch that did neither would close the
-        # connection's window for good, a frame at a time.
+        """Handle a DATA frame or a part of one: ``data[start:end]``, with ``charge`` flow-controlled bytes."""
+        # The connection's window is always charged, even for a closed stream (RFC 9113 §6.9). Every branch below must
+        # then either count the bytes as unread or drop them, or the window would leak.
         size = end - start
         if not self._window.charge(charge):
             raise RemoteProtocolError("more DATA than the connection's window", ErrorCodes.FLOW_CONTROL_ERROR)
         stream = self._streams.get(stream_id)
         payload = size if flags & PADDED else charge or size
-        # An empty DATA frame costs its sender nothing and us a turn (CVE-2019-9518). One that ends an open stream is
-        # honest: that is how a client ends a request.
+        # Empty DATA frames are a flood vector (CVE-2019-9518), unless they end an open stream.
         if payload or not flags & END_STREAM:
             self._guard.data(payload)
         elif stream is None or stream.receive_phase is Phase.DONE:
-            self._guard.rider()  # a half-close that crossed our answer; each open stream may have its own
+            self._guard.rider()  # a half-close that crossed our response
         if stream is None or stream.deaf:
             self._data_for_nobody(stream, stream_id, flags, charge)
             return
-        # Only the stream is at fault here, so only it is reset (§6.9.1); the
-        # connection's window was charged in good order.
+        # A stream error only (§6.9.1): the connection's window was not exceeded.
         if not stream.receive_window.charge(charge):
             self._flow.drop(charge)
             self.break_stream(stream, ErrorCodes.FLOW_CONTROL_ERROR, "more DATA than the stream's window")
@@ -317,14 +306,13 @@ class Receiver:
             return
         stream.receive_phase = step
         stream.unread += charge
-        # No application ever takes padding, so its credit goes back at once (§6.9.1 counts it).
+        # Padding is never consumed, so return its credit now (§6.9.1 counts it).
         if flags & PADDED:
             self._flow.take(stream, charge - size)
         else:
             stream.ahead += charge - size
         readable = not size or self._messages(stream, data, start, end)
-        # Somebody waits for a message, and what has come may have told its size: one that is larger than the window
-        # would never be complete, because credit goes back only with whole messages.
+        # This frame may have announced a message larger than the window. It could never complete without extra credit.
         if stream.wanted:
             self._flow.lend(stream)
         if ends and readable:
@@ -336,7 +324,7 @@ class Receiver:
             self._flow.relieve()
 
     def _within_content(self, stream: Stream, size: int, *, ends: bool) -> bool:
-        """Hold the peer to its content-length (RFC 9113 §8.1.1); False when it broke its word."""
+        """Check the body against its content-length (RFC 9113 §8.1.1). On a mismatch, reset and return False."""
         assert stream.content_left is not None
         stream.content_left -= size
         if stream.content_left < 0 or (ends and stream.content_left):
@@ -376,7 +364,7 @@ class Receiver:
             self.events.append(event)
 
     def _stop_reading(self, stream: Stream) -> None:
-        """Drop whatever else comes; what is counted as unread beyond whole messages is returned with the release."""
+        """Discard further input. The credit for a partial message is returned when the stream is released."""
         stream.deaf = True
 
     def _ended(self, stream: Stream) -> None:
@@ -416,10 +404,10 @@ class Receiver:
             stream.receive_phase = Phase.DONE
             self._half_closed(stream)
 
-    # --- HEADERS ---------------------------------------------------------------------------------
+    # --- HEADERS ---
 
     def headers(self, stream_id: int, block: bytes, ends: bool) -> None:
-        """Take a header block. It is decoded even when nobody wants it: the table must stay in step."""
+        """Handle a header block. It is always decoded, to keep the HPACK table in sync."""
         # RFC 9113 §4.3: a block on a stream that was reset, refused or is above
         # the last GOAWAY still changes the table.
         decoded = self._decoder.decode(block)
@@ -427,8 +415,7 @@ class Receiver:
         if stream is None:
             self._headers_without_stream(stream_id, decoded, ends)
             return
-        # Trailers of a request that was answered early, or a response to a call that was given up: both were sent
-        # before the peer knew, and are counted against what it did of use.
+        # Headers that crossed our early response or our reset.
         if stream.deaf:
             self._guard.rider()
             if ends and stream.receive_phase is not Phase.DONE:
@@ -468,9 +455,8 @@ class Receiver:
             return  # RFC 9113 §6.8: streams above the announced id are ignored
         state.last_peer_stream_id = stream_id
         limit = state.stream_limit
-        # RFC 9113 §5.1.2. REFUSED_STREAM says that nothing was done (§8.7), so the client may send the call again at
-        # once. It is counted as a reset: a client that knows our limit has no reason to pass it, but the SETTINGS may
-        # still be under way. It is not counted where the client keeps the limit and our handlers are slow to end.
+        # RFC 9113 §5.1.2. REFUSED_STREAM is safe to retry (§8.7). It counts as a reset, unless the client respects the
+        # limit and only our handlers are slow to end.
         if state.open_streams >= limit or len(self._streams) >= _ENDING * limit:
             if state.open_streams >= limit or not self._guard.overloaded:
                 self._guard.reset()
@@ -514,8 +500,8 @@ class Receiver:
     def _response(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
         informational = not ends and block.pseudo.get(b":status", b"")[:1] == b"1"
         kind = Input.HEADERS_END if ends else Input.INFORMATIONAL if informational else Input.HEADERS
-        # RFC 9113 §8.1: any number of 1xx lists, the response's own, and one list with END_STREAM for the trailers. A
-        # 1xx list with END_STREAM is malformed, and counts as the response here so that it is told so below.
+        # RFC 9113 §8.1: any number of 1xx blocks, the response headers, then trailers with END_STREAM. A 1xx block with
+        # END_STREAM is treated as the response, and rejected as malformed below.
         first = stream.receive_phase is Phase.START
         step = self._grammar.get((stream.receive_phase, kind))
         if step is None:
@@ -537,7 +523,7 @@ class Receiver:
         stream.receive_phase = step
         if not ends:
             if not is_grpc(block.get(b"content-type")):
-                # Not reported: these are nobody's response headers, and what follows is no message.
+                # Not a gRPC response: report no headers, and collect the body for the status.
                 stream.deframer = NonGrpcBody(block)
                 return
             if block.encoding is not None:
@@ -558,7 +544,7 @@ class Receiver:
         self._half_closed(stream)
 
     def _is_too_large(self, stream: Stream, block: HeaderBlock) -> bool:
-        """End a stream whose header list is above our limit; a request's first list is refused by who answers it."""
+        """Reset a stream whose header list exceeds our limit. Request headers are checked by the server instead."""
         limit = self._state.settings.max_header_list
         if block.size <= limit:
             return False
@@ -567,10 +553,10 @@ class Receiver:
         self.break_stream(stream, code, text, status=Status.RESOURCE_EXHAUSTED)
         return True
 
-    # --- errors, for the control frames too ------------------------------------------------------
+    # --- errors ---
 
     def check_not_idle(self, stream_id: int, what: str) -> None:
-        """Refuse frames for streams that were never opened, by either side (RFC 9113 §5.1)."""
+        """Raise a connection error for a frame on a stream that was never opened (RFC 9113 §5.1)."""
         state = self._state
         ours = state.client
         known = state.next_stream_id - 2 if ours else state.highest_peer_stream_id
@@ -586,9 +572,9 @@ class Receiver:
         status: Status = Status.INTERNAL,
         report: bool = True,
     ) -> None:
-        """End one stream for an error of the peer on it.
+        """Reset one stream because of the peer's error.
 
-        That is abuse only of a server (CVE-2025-8671), or again and again: each call of ours may fail once.
+        On a server this counts toward the reset limit (CVE-2025-8671). On a client it counts only for a closed stream.
         """
         if stream.closed or not self._state.client:
             self._guard.reset()
@@ -604,7 +590,7 @@ def _misplaced(stream: Stream) -> ErrorCodes:
 
 
 def _request_fault(block: HeaderBlock) -> str | None:
-    """Say what makes a request malformed (RFC 9113 §8.3.1)."""
+    """Return why a request is malformed, or None (RFC 9113 §8.3.1)."""
     pseudo = block.pseudo
     for name in (b":method", b":scheme", b":path"):
         if not pseudo.get(name):
@@ -614,7 +600,7 @@ def _request_fault(block: HeaderBlock) -> str | None:
 
 
 def _response_fault(block: HeaderBlock, *, first: bool, ends: bool) -> str | None:
-    """Say what makes a response or its trailers malformed (RFC 9113 §8.1, §8.3.2)."""
+    """Return why a response or its trailers are malformed, or None (RFC 9113 §8.1, §8.3.2)."""
     if not first:
         return "pseudo headers in trailers" if block.pseudo else None
     if block.pseudo.keys() != {b":status"}:

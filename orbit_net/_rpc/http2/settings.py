@@ -31,21 +31,22 @@ _KEPT: Final = {
 _DEFAULT_TABLE_SIZE: Final = 4_096
 _UNLIMITED: Final = 2**32 - 1
 _HEADER_BOUND: Final = 131_072
-"""Bytes up to which a header list is decoded in any case: accidents with metadata come to tens of KiB."""
+"""Header lists up to this size are always decoded, so that oversized metadata fails only its own stream."""
 
 
 @dataclass(frozen=True, slots=True)
 class WireSettings:
-    """What one end of a connection allows the other; sizes in bytes.
+    """The local HTTP/2 settings and buffer limits of a connection, in bytes.
 
-    The windows bound what a peer can make us hold: a stream may have ``stream_window`` unread bytes, all streams
-    together ``connection_window``. 64 KiB, the protocol's default, would cost a round trip for every large message;
-    these two hold a fast peer on a long line and still only a few MiB for each connection.
-    ``max_concurrent_streams`` of 100 is what clients assume before they know (gRPC over HTTP/2). ``max_frame_size``
-    is more than the protocol's 16 KiB, for each frame of a large message costs both ends as much as a small
-    message. ``send_high_water`` is when a sender begins to wait, for 64 KiB keep any socket busy;
-    ``connection_high_water`` is what the replies of all streams may hold together before their handlers wait
-    (CVE-2019-9517).
+    Args:
+        stream_window: Unread bytes allowed per stream. The protocol's 64 KiB would cost large messages a round trip.
+        connection_window: Unread bytes allowed on all streams together.
+        max_concurrent_streams: Streams that a client may have open.
+        max_frame_size: The largest frame. Above the protocol's 16 KiB, to reduce the per-frame cost of large messages.
+        max_header_list: The largest received header list.
+        max_message: The largest received message.
+        send_high_water: Queued bytes per stream above which its sender waits.
+        connection_high_water: Queued response bytes per connection above which handlers wait (CVE-2019-9517).
     """
 
     stream_window: int = 262_144
@@ -58,7 +59,7 @@ class WireSettings:
     connection_high_water: int = 4_194_304
 
     def __post_init__(self) -> None:
-        # With less, a window could be used up by half of a message's prefix, which nobody can take and give back.
+        # A tiny window could fill up with part of a message prefix, which cannot be consumed.
         _check("stream_window", self.stream_window, 64, MAX_WINDOW)
         _check("connection_window", self.connection_window, DEFAULT_WINDOW, MAX_WINDOW)
         _check("max_concurrent_streams", self.max_concurrent_streams, 1, _UNLIMITED)
@@ -70,15 +71,14 @@ class WireSettings:
 
     @property
     def max_header_block(self) -> int:
-        """The size at which a header list ends the connection, as it came and as it is decoded to.
+        """The size of a header block, encoded or decoded, that is a connection error.
 
-        Up to here a list above ``max_header_list`` ends its own stream only: it is decoded and dropped, lest the HPACK
-        table gets out of step.
+        A smaller list above ``max_header_list`` fails only its stream. It is still decoded, to keep HPACK in sync.
         """
         return max(_HEADER_BOUND, 2 * self.max_header_list)
 
     def pairs(self, *, client: bool) -> list[tuple[int, int]]:
-        """Return what the first SETTINGS frame says; a client also refuses pushes."""
+        """Return the contents of our first SETTINGS frame. A client also disables push."""
         common = [
             (SettingCodes.HEADER_TABLE_SIZE.value, MAX_TABLE_SIZE),
             (SettingCodes.INITIAL_WINDOW_SIZE.value, self.stream_window),
@@ -91,11 +91,9 @@ class WireSettings:
 
 
 class PeerSettings:
-    """What the peer allows us; the protocol's defaults until its SETTINGS arrive.
+    """The peer's SETTINGS, or the protocol's defaults until they are ``received``.
 
-    In bytes: ``header_table_size`` is the largest dynamic table of its decoder, ``initial_window`` the window of each
-    new stream, ``max_frame_size`` the largest payload of a frame, ``max_header_list`` the largest header list that
-    it says it accepts, or None. ``max_concurrent_streams`` is 100 until then, as clients of gRPC assume.
+    ``max_concurrent_streams`` is 100 until then, as gRPC clients assume. ``max_header_list`` is None if unlimited.
     """
 
     __slots__ = (
@@ -118,18 +116,18 @@ class PeerSettings:
         self.received = False
 
     def apply(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Take over one SETTINGS frame; raises :class:`RemoteProtocolError` for a value out of range."""
-        # h2 judges the values and does not keep them: its object takes 5 kB, and a look-up a microsecond.
-        judge = Settings(client=self._client)
+        """Apply one SETTINGS frame. Raises :class:`RemoteProtocolError` for a value out of range."""
+        # A temporary h2 object validates the values. Keeping it would cost 5 kB per connection.
+        validator = Settings(client=self._client)
         first, self.received = not self.received, True
         for identifier, value in pairs:
             if identifier not in _KNOWN:
                 continue  # RFC 9113 §6.5.2: unknown settings are ignored
-            # RFC 9113 §8.4: servers push and clients do not; a server that says that it would take pushes is confused.
+            # RFC 9113 §8.4: a server must not enable push.
             if identifier == SettingCodes.ENABLE_PUSH and value and not self._client:
                 raise RemoteProtocolError("setting: a server enables push")
             try:
-                judge[SettingCodes(identifier)] = value
+                validator[SettingCodes(identifier)] = value
             except InvalidSettingsValueError as error:
                 raise RemoteProtocolError(f"setting: {error}", ErrorCodes(error.error_code)) from error
             # One at a time: a frame may name a setting twice, and the last counts.

@@ -1,27 +1,23 @@
-"""What the machines of one connection share: its streams, its windows, and how far its life has come.
+"""The shared state of one HTTP/2 connection: its streams, windows and lifecycle.
 
-Theory of operation. The receiver, the control frames and GOAWAY read and change one :class:`ConnectionState`,
-and :class:`orbit_net._rpc.http2.Connection` composes them; the state knows none of them. A connection's life is a
-sentence of
-its own grammar, as each direction of a stream is (see :mod:`orbit_net._rpc.http2.stream`):
+The receiver, the control frame handlers and the GOAWAY sender all work on one :class:`ConnectionState`. Its phases
+are::
 
     OPEN → DRAINING → CLOSED
 
-Only the client opens streams, so a GOAWAY means something else at either end, and each end has its own table
-(RFC 9113 §6.8). Sent by a server it ends the opening of streams; sent by a client it only forbids pushes, which were
-never allowed, and changes nothing. An absent key is the error.
+Only clients open streams, so each side has its own transition table (RFC 9113 §6.8): a server's GOAWAY stops new
+streams, and a client's changes nothing. A missing key is an illegal transition.
 
-What crosses on the line is no error. A server that drains says GOAWAY with the highest id first:
+A new stream may cross a draining server's first GOAWAY::
 
     client                      server
-      │                           │  GOAWAY(2³¹-1): DRAINING
-      │  HEADERS 7  ──── · · ──►  │  (the two cross)
-      │  ◄──────────────  GOAWAY  │
-    DRAINING                      │  takes stream 7: it may have been on its way
-      │  PING ack  ────────────►  │  now nothing is on its way: GOAWAY(7) names the last
+    │                           │  GOAWAY(2³¹-1): DRAINING
+    │  HEADERS 7  ──── · · ──►  │  (the two cross)
+    │  ◄──────────────  GOAWAY  │
+    DRAINING                    │  accepts stream 7, which was in flight
+    │  PING ack  ────────────►  │  nothing more is in flight: GOAWAY(7)
 
-So STREAM_OPENED stands beside DRAINING in the server's table, and not in the client's. Streams above the id of the last
-GOAWAY are ignored by the receiver: there the id decides, not the phase.
+So only the server's table allows STREAM_OPENED while DRAINING. The receiver ignores streams above the last GOAWAY's ID.
 """
 
 from __future__ import annotations
@@ -56,7 +52,7 @@ _MAX_EXEMPT: Final = 10_000
 
 
 class ConnectionPhase(IntEnum):
-    """How far the life of a connection has come."""
+    """The lifecycle phase of a connection."""
 
     OPEN = 0
     DRAINING = 1
@@ -64,7 +60,7 @@ class ConnectionPhase(IntEnum):
 
 
 class Move(IntEnum):
-    """What moves a connection's life on; ``FAILED`` is a fault of the peer that ends the connection."""
+    """An input of the connection's state machine. ``FAILED`` is a connection error caused by the peer."""
 
     STREAM_OPENED = 0
     GOAWAY_SENT = 1
@@ -79,7 +75,7 @@ CLIENT: Mapping[tuple[int, int], ConnectionPhase] = MappingProxyType(
         (ConnectionPhase.OPEN, Move.GOAWAY_RECEIVED): ConnectionPhase.DRAINING,
         (ConnectionPhase.OPEN, Move.FAILED): ConnectionPhase.CLOSED,
         (ConnectionPhase.DRAINING, Move.GOAWAY_SENT): ConnectionPhase.DRAINING,
-        # The second of a graceful end, which names a lower id than the first.
+        # The second GOAWAY of a graceful shutdown.
         (ConnectionPhase.DRAINING, Move.GOAWAY_RECEIVED): ConnectionPhase.DRAINING,
         (ConnectionPhase.DRAINING, Move.FAILED): ConnectionPhase.CLOSED,
     }
@@ -102,14 +98,15 @@ _OPEN: Final = ConnectionPhase.OPEN
 
 
 class ConnectionState:
-    """The state of one end of one connection.
+    """The state of one end of a connection.
 
-    Invariants: ``open_streams`` is the number of ``streams`` that are not closed; ``failure`` is set exactly in CLOSED.
-    ``stream_window`` is what a new stream grants the peer, which is never less than the protocol's default before the
-    peer has acknowledged our SETTINGS; ``settings_due`` are those of our SETTINGS that it has not. ``goaway_sent`` and
-    ``goaway_received`` are the last stream ids of the last GOAWAY each way, or None. ``last_peer_stream_id`` is the
-    last stream of the peer's that we took, ``highest_peer_stream_id`` the last that it used. ``awaited`` are the
-    streams of a client that were abandoned and released, and whose answer is of interest should it have been under way.
+    Invariants: ``open_streams`` counts the ``streams`` that are not closed, and ``failure`` is set exactly in CLOSED.
+
+    ``stream_window`` is a new stream's receive window, at least the protocol's default until our SETTINGS are
+    acknowledged. ``settings_due`` counts unacknowledged SETTINGS. ``goaway_sent`` and ``goaway_received`` are the
+    stream IDs of the last GOAWAY each way, or None. ``last_peer_stream_id`` is the last stream that we accepted, and
+    ``highest_peer_stream_id`` the last that the peer used. ``awaited`` are released client streams whose late trailers
+    should be reported.
     """
 
     __slots__ = (
@@ -190,10 +187,10 @@ class ConnectionState:
             self.settings_due += 1
             self.outbox.control(settings_frame([(SettingCodes.MAX_CONCURRENT_STREAMS.value, self.stream_limit)]))
 
-    # --- its life --------------------------------------------------------------------------------
+    # --- lifecycle ---
 
     def advance(self, move: Move) -> None:
-        """Take one step of the life; raises :class:`LocalProtocolError`, and changes nothing, where there is none."""
+        """Make a transition. Raises :class:`LocalProtocolError`, and changes nothing, if it is illegal."""
         phase = self._moves.get((self.phase, move))
         if phase is None:
             what = move.name.lower().replace("_", " ")
@@ -213,14 +210,14 @@ class ConnectionState:
         self.counters.goaway = error_code
 
     def fail(self, error: RemoteProtocolError) -> None:
-        """Note that the connection ends for a fault of the peer; the last GOAWAY has to be sent before."""
+        """Record a connection error caused by the peer. The final GOAWAY must already be queued."""
         self.advance(Move.FAILED)
         self.failure = error
 
     @property
     def can_open(self) -> bool:
         """Whether a client may open a stream now."""
-        # The client's table has STREAM_OPENED in OPEN alone. This is asked for each call, and so without a look-up.
+        # Hot path: equivalent to a lookup of STREAM_OPENED in the client's table.
         return (
             self.client
             and self.phase is _OPEN
@@ -230,7 +227,7 @@ class ConnectionState:
 
     @property
     def exhausted(self) -> bool:
-        """Whether no stream can be opened for good: the connection failed, or the ids are used up (RFC 9113 §5.1.1)."""
+        """Whether no stream can ever be opened: the connection failed, or its IDs are used up (RFC 9113 §5.1.1)."""
         return self.failure is not None or self.next_stream_id > MAX_STREAM_ID
 
     @property
@@ -243,11 +240,11 @@ class ConnectionState:
         last_said = self.goaway_received is not None if self.client else self.goaway_sent not in (None, MAX_STREAM_ID)
         return last_said and not self.streams
 
-    # --- its streams -----------------------------------------------------------------------------
+    # --- streams ---
 
     def add_stream(self, stream_id: int) -> Stream:
-        """Begin a stream."""
-        if self.phase is not _OPEN:  # a step from OPEN to OPEN in both tables, and one for each call
+        """Create and register a stream."""
+        if self.phase is not _OPEN:  # in OPEN the transition changes nothing, so the hot path skips it
             self.advance(Move.STREAM_OPENED)
         stream = Stream(stream_id, self.peer.initial_window, self.stream_window, self.settings.max_message)
         self.streams[stream_id] = stream
@@ -261,8 +258,8 @@ class ConnectionState:
         if stream.receive_phase is not Phase.DONE:
             if self.client:
                 return
-            # A server does not wait for the rest of the request. gRPC over HTTP/2 ("Responses"): a server that ends
-            # early says with NO_ERROR that the rest is not needed (RFC 9113 §8.1); CANCEL would look like a failure.
+            # A server that has responded early stops the request with NO_ERROR (RFC 9113 §8.1; gRPC over HTTP/2,
+            # "Responses").
             self.outbox.control(reset_frame(stream.id, ErrorCodes.NO_ERROR))
             stream.receive_phase = Phase.DONE
             stream.deaf = True

@@ -1,4 +1,14 @@
-"""The state of one stream: both phases, both windows, the message under way and the bytes still to be sent."""
+"""The state machine, windows and send queue of one HTTP/2 stream.
+
+gRPC allows fewer frame sequences than RFC 9113 §5.1. Each direction has its own grammar::
+
+    request    Headers Message* End                     (client → server)
+    response   Headers Message* Trailers | Trailers     (server → client; 1xx headers before it are skipped)
+
+Each direction has a :class:`Phase`, and each frame is an :class:`Input`. The tables hold every legal transition. A
+missing key is a local protocol error when sending, and the peer's when receiving. A stream is closed when both
+directions are ``DONE`` or either side resets it.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +27,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.hpack import HeaderTemplate
 
 
-# Theory of operation: what may follow what on one stream.
-#
-# HTTP/2 sees a stream as open, half-closed and closed (RFC 9113 §5.1); gRPC allows far less on it. Each direction of
-# a stream is a sentence of its own grammar, and a stream is the pair of them:
-#
-#     request    Headers Message* End                     (client → server)
-#     response   Headers Message* Trailers | Trailers     (server → client; 1xx headers before it are skipped)
-#
-# Both sides keep both sentences, one that they speak and one that they hear. A direction is a
-# :class:`Phase`; a frame is an :class:`Input`; the tables below hold every legal step, and a missing key is a protocol
-# error: ours (:class:`~orbit_net.errors.LocalProtocolError`) in the direction that we speak, the peer's in the other.
-# A stream is closed when both directions are ``DONE`` or one side resets it.
-
-
 class Phase(IntEnum):
-    """How far one direction of a stream has come."""
+    """The phase of one direction of a stream."""
 
     START = 0
     OPEN = 1
@@ -66,7 +62,7 @@ RESPONSE: Mapping[tuple[int, int], Phase] = MappingProxyType(
         (Phase.START, Input.HEADERS): Phase.OPEN,
         (Phase.START, Input.HEADERS_END): Phase.DONE,
         (Phase.OPEN, Input.DATA): Phase.OPEN,
-        # A body without trailers is what an HTTP server that knows no gRPC sends: the call maps it to a status.
+        # A non-gRPC server may end a body without trailers. The call maps that to a status.
         (Phase.OPEN, Input.DATA_END): Phase.DONE,
         (Phase.OPEN, Input.HEADERS_END): Phase.DONE,
     }
@@ -81,21 +77,25 @@ END: Final[Tail] = (None, ())
 
 
 class Stream:
-    """One stream of one connection.
+    """One stream of an HTTP/2 connection.
 
-    Invariants: ``out_size`` is the sum of the pieces in ``out`` less ``out_offset``; ``unread`` is what the peer
-    has sent and the application has not taken, in flow-controlled bytes; of these, ``ahead`` are charged and not
-    here yet. ``deaf``: whatever still arrives is dropped at once. ``wanted``: somebody waits for the next message.
-    ``watched``: somebody waits for ``out`` to drain. ``content_left``: what is still to come of the peer's
-    content-length, if it gave one. ``grants`` counts how often the peer opened ``send_window``. ``held``: a message
-    waits until less is queued on the connection. ``released``: the application is done with the stream, which is
-    forgotten as soon as it is closed. ``answered``: DATA of ours was sent on it. ``opened_at`` and ``timeout``: when
-    a server read the request, and its grpc-timeout. ``bodiless``: the response headers, until a body follows them.
+    Attributes:
+        out_size: Bytes queued in ``out``, less ``out_offset``.
+        unread: Flow-controlled bytes that the peer has sent and the application has not consumed.
+        ahead: The part of ``unread`` that is charged but has not arrived.
+        deaf: Further input is discarded.
+        wanted: A task waits for the next message.
+        watched: A task waits for ``out`` to drain.
+        held: A message waits for capacity on the connection.
+        content_left: The remainder of the peer's content-length, if it sent one.
+        grants: The number of WINDOW_UPDATEs received.
+        released: The application has finished with the stream, which is removed once it is closed.
+        answered: We have sent DATA on it.
+        opened_at: When a server read the request; ``timeout`` is its grpc-timeout.
+        bodiless: The response headers, until a body follows them.
     """
 
-    # These are flags, and no phases of a third table. How far a stream has come is in its two phases alone; each flag
-    # is a fact of somebody else's: of the outbox (``queued``), of the driver (``watched``, ``wanted``, ``held``,
-    # ``released``), of the receiver (``deaf``), and goes with any phase. A table would have to list the products.
+    # The flags are independent of the phases: each belongs to the outbox, the driver or the receiver.
     __slots__ = (
         "ahead",
         "answered",
@@ -155,7 +155,7 @@ class Stream:
         return self.send_phase is Phase.DONE and self.receive_phase is Phase.DONE and self.tail is None
 
     def discard_output(self) -> int:
-        """Forget what was not sent yet; return how many bytes that were."""
+        """Discard the unsent output, and return its size."""
         size = self.out_size
         self.out.clear()
         self.out_offset = self.out_size = 0
@@ -165,7 +165,7 @@ class Stream:
     def cut(self, size: int) -> list[bytes | memoryview]:
         """Remove the next ``size`` bytes of output (1 <= size <= out_size) and return them as pieces, uncopied."""
         self.out_size -= size
-        # All of it, as with most calls: the pieces go as they are.
+        # Fast path: the whole queue.
         if not self.out_size and not self.out_offset:
             whole: list[bytes | memoryview] = list(self.out)
             self.out.clear()

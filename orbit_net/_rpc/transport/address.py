@@ -1,4 +1,4 @@
-"""Targets and addresses: what a user names, and what a socket is opened to."""
+"""Parsing of targets and listening addresses (gRPC *naming*)."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _SCHEMES = frozenset({"dns", "http", "https", "ipv4", "ipv6", "passthrough", "st
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class TcpAddress:
-    """A host (name or address, IPv6 without brackets) and a port; ``str`` gives a form that is a target again."""
+    """A host (name or IP address, IPv6 without brackets) and a port. ``str()`` gives a valid target."""
 
     host: str
     port: int
 
     @property
     def literal(self) -> bool:
-        """Whether the host is an address, so that nobody need be asked for one."""
+        """Whether the host is an IP address, which needs no DNS lookup."""
         try:
             ipaddress.ip_address(self.host)
         except ValueError:
@@ -36,17 +36,17 @@ class TcpAddress:
 
     @property
     def server_name(self) -> str:
-        """What a certificate must be for: the host without a zone or a last dot."""
+        """The name to verify in the server's certificate: the host without a zone or trailing dot."""
         return self.host.partition("%")[0].rstrip(".")
 
     @property
     def authority(self) -> str:
-        """What ``:authority`` says: IPv6 addresses in brackets (RFC 3986 §3.2.2), without a zone."""
+        """The value of ``:authority``: IPv6 addresses in brackets (RFC 3986 §3.2.2), without a zone."""
         host = self.host.partition("%")[0]
         return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     def __str__(self) -> str:
-        # A host whose name is that of a scheme would not be read as a host again: ``unix:80`` is a path.
+        # A host named like a scheme needs an explicit one: ``unix:80`` would be parsed as a path.
         text = f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
         return f"dns:{text}" if self.host.lower() in _SCHEMES else text
 
@@ -65,11 +65,11 @@ class UnixAddress:
 
     @property
     def server_name(self) -> str:
-        """What a certificate must be for."""
+        """The name to verify in the server's certificate."""
         return "localhost"
 
     def __str__(self) -> str:
-        # :func:`parse_target` takes ``%20`` for a blank, so a path that has a percent sign needs one for it.
+        # parse_target() decodes percent escapes, so a literal percent sign must be escaped.
         path = self.path.replace("%", "%25")
         if path.startswith("\0"):
             return f"unix-abstract:{path[1:]}"
@@ -80,9 +80,9 @@ Address = TcpAddress | UnixAddress
 
 
 def split_scheme(target: str) -> tuple[str, str]:
-    """Return what stands before the first colon, in lower case, and after it; ``("", target)`` without a colon.
+    """Split a target at its first colon into a lower-case scheme and the rest; ``("", target)`` without a colon.
 
-    The case of a scheme means nothing (RFC 3986 §3.1). Raises :class:`ConfigurationError` for what is no text.
+    Schemes are case-insensitive (RFC 3986 §3.1). Raises :class:`ConfigurationError` if ``target`` is not a str.
     """
     given: Any = target
     if not isinstance(given, str):
@@ -94,13 +94,15 @@ def split_scheme(target: str) -> tuple[str, str]:
 
 
 def refuse_user(target: str) -> None:
-    """Raise :class:`ConfigurationError` for a target with a user or a password, and do not repeat them.
+    """Raise :class:`ConfigurationError`, with the credentials redacted, if a target has a user or password.
 
-    No kind of target has a use for them. Behind this, the text of an error may quote any part of a target.
+    After this check, error messages may quote any part of the target.
     """
     shown = without_credentials(target)
     if shown != target:
-        raise ConfigurationError(f"the target {shown!r} names a user, for whom there is no use; allowed: {_FORMS}")
+        raise ConfigurationError(
+            f"the target {shown!r} contains credentials, which are not supported; allowed: {_FORMS}"
+        )
 
 
 def parse_target(target: str) -> Address:
@@ -131,7 +133,7 @@ def _parse(target: str, default_port: int | None) -> Address:
                 return _literal(target, rest.lstrip("/"), 4 if scheme == "ipv4" else 6, default_port)
             case "http" | "https":
                 return _url(target, 443 if scheme == "https" else 80)
-            # ``host:port`` has a colon too. Only what goes on with two slashes was certainly meant as a scheme.
+            # ``host:port`` has a colon too. Only ``://`` is certainly meant as a scheme.
             case _ if rest.startswith("//"):
                 raise ConfigurationError(f"the target {target!r} has an unknown scheme; allowed: {_FORMS}")
     return _tcp(target, target, default_port)
@@ -175,8 +177,8 @@ def _url(target: str, default_port: int) -> TcpAddress:
         parts = urlsplit(target)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise ConfigurationError(f"the target {target!r} is no URL: {error}") from None
-    # None of these would have an effect, and somebody has written it for one.
+        raise ConfigurationError(f"the target {target!r} is not a valid URL: {error}") from None
+    # Reject a path, query or fragment instead of silently ignoring it.
     more = parts.path not in ("", "/") or parts.query or parts.fragment
     if not host or not _is_host(host) or more:
         raise ConfigurationError(f"the target {target!r} must be a scheme, a host and a port, and nothing else")
@@ -207,7 +209,7 @@ def _tcp(target: str, text: str, default_port: int | None) -> TcpAddress:
         port = port[1:]
     else:
         host, colon, port = text.rpartition(":")
-        # Of an IPv6 address without brackets nobody can say where the port begins.
+        # Without brackets, the port of an IPv6 address is ambiguous.
         valid = bool(colon) and ":" not in host
     if not valid or not _is_host(host):
         raise ConfigurationError(f"the target {target!r} is not one of {_FORMS}")
@@ -217,7 +219,7 @@ def _tcp(target: str, text: str, default_port: int | None) -> TcpAddress:
 
 
 def _is_host(host: str) -> bool:
-    """Whether this may be a name or an address; whether there is one is for the resolver to say."""
+    """Return whether ``host`` is syntactically a host name or an IP address."""
     if not host or not host.isprintable() or any(mark.isspace() or mark in "/@?#,[]" for mark in host):
         return False
     return ":" not in host or _is_ipv6(host)

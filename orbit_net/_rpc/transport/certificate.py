@@ -1,4 +1,4 @@
-"""What the other end's certificate says."""
+"""The identity in a peer's TLS certificate."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A certificate that was verified: ``der`` is all of it, ``details`` are :meth:`ssl.SSLSocket.getpeercert`'s."""
+    """A peer's verified certificate: its ``der`` encoding, and the ``details`` of :meth:`ssl.SSLSocket.getpeercert`."""
 
     der: bytes = field(repr=False)
     details: Mapping[str, Any] = field(compare=False, repr=False)
 
     @property
     def common_name(self) -> str | None:
-        """The common name of the subject, for people to read: who somebody is, :attr:`names` say (RFC 9525)."""
+        """The subject's common name, for display. Use :attr:`names` for authorization (RFC 9525)."""
         for part in self.details.get("subject", ()):
             for key, value in part:
                 if key == "commonName":
@@ -32,12 +32,12 @@ class Certificate:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The alternative names of the subject: host names, addresses, URIs, mail addresses."""
+        """The subject alternative names: host names, IP addresses, URIs and email addresses."""
         return tuple(_shortest(kind, value) for kind, value in self.details.get("subjectAltName", ()))
 
     @property
     def serial_number(self) -> int:
-        """What its authority numbered it."""
+        """The serial number assigned by the issuer."""
         return int(self.details["serialNumber"], 16)
 
     def __str__(self) -> str:
@@ -45,7 +45,7 @@ class Certificate:
 
 
 def _shortest(kind: str, value: object) -> str:
-    """Return an IPv6 address as everybody else writes it; OpenSSL prints all of its zeros."""
+    """Return a name as text, with an IPv6 address in its compressed form. OpenSSL prints all zeros."""
     text = str(value).strip()
     try:
         return str(ipaddress.ip_address(text)) if kind == "IP Address" else text

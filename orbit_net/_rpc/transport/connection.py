@@ -1,8 +1,8 @@
-"""The driver of one connection: one reader, one writer, and a wire between them.
+"""The I/O driver of one HTTP/2 connection: a reader and a writer around the sans-IO state machine.
 
-Callers only enqueue: cancelling a task that writes would tear a frame and with it every other call on the connection.
-The reader waits for nothing but bytes (and, under a flood of control frames, for the writer). When either of the two
-ends, the connection ends, and every open stream is woken with one failure.
+Callers only enqueue, because cancelling a write would tear a frame and break every call on the connection. The reader
+waits only for bytes and, under a flood of control frames, for the writer. When either task ends, the connection closes
+and all open streams fail.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from time import time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import anyio
 from grpclib.const import Status
@@ -47,7 +47,7 @@ from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.recurring_tasks import RecurringTasks
 from orbit_net._rpc.transport.redaction import quiet_hpack
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
-from orbit_net._rpc.transport.stream import Failure, Stream, StreamConnection, reset_failure
+from orbit_net._rpc.transport.stream import Failure, Stream, reset_failure
 from orbit_net._rpc.transport.writer import Writer
 from orbit_net.errors import ConnectionLost, InternalError, OrbitError
 
@@ -65,34 +65,13 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.net")
 
 
-class DispatchingConnection(StreamConnection, Protocol):
-    """What is told of the events that are about no stream; none of it may block.
-
-    ``late_answers`` are told of streams that were abandoned.
-    """
-
-    late_answers: LateAnswers
-
-    def notify_owner(self) -> None:
-        """Tell the owner of the connection that something may matter to it."""
-
-    def on_protocol_error(self, error: OrbitError) -> None:
-        """The peer broke the protocol; a GOAWAY that says so is queued."""
-
-    def on_goaway(self, error: OrbitError | None, *, pinged_too_often: bool) -> None:
-        """A GOAWAY came; ``error`` is what it says, unless it was in peace."""
-
-    def on_ping_acknowledged(self, opaque: bytes) -> None:
-        """A PING of ours was answered."""
-
-
 class EventDispatcher:
-    """Fills the ``streams`` of one connection; ``on_request`` is told of each new one of a server."""
+    """Routes the HTTP/2 events of one connection to its streams. A server's new streams go to ``on_request``."""
 
     __slots__ = ("_client", "_connection", "_counters", "_on_request", "_streams")
 
     def __init__(
-        self, connection: DispatchingConnection, streams: dict[int, Stream], on_request: Callable[[Stream], None] | None
+        self, connection: Connection, streams: dict[int, Stream], on_request: Callable[[Stream], None] | None
     ) -> None:
         self._connection = connection
         self._streams = streams
@@ -101,19 +80,18 @@ class EventDispatcher:
         self._counters = connection.wire.counters
 
     def dispatch(self, events: list[Event]) -> None:
-        """Hand on what the peer said; called by the reader, never blocks."""
+        """Dispatch a batch of events. Never blocks."""
         streams = self._streams
         for event in events:
             kind = type(event)
-            # The most frequent first, by identity of the class: a match over
-            # all kinds costs each message several tests.
+            # Hot path: the most frequent events first, compared by class identity, which is faster than match.
             if kind is MessagesReceived:
                 self._counters.messages_received += len(event.messages)  # type: ignore[attr-defined]
                 self._counters.received_at = time()
                 stream = streams.get(event.stream_id)  # type: ignore[attr-defined]
                 if stream is not None:
                     stream.inbox.extend(event.messages)  # type: ignore[attr-defined]
-                    if stream._waiter is not None:  # noqa: SLF001 - once a message: saves a call
+                    if stream._waiter is not None:  # noqa: SLF001 - saves a function call per message
                         stream._waiter.set()  # noqa: SLF001
             elif kind is HeadersReceived:
                 self._headers(event)  # type: ignore[arg-type]
@@ -133,7 +111,7 @@ class EventDispatcher:
         stream.ended = True
         stream.wake()
         if self._client:
-            stream.make_room()  # the response is complete: nobody waits for what else the request had to say
+            stream.make_room()  # the response is complete: unblock the request's senders
 
     def _headers(self, event: HeadersReceived) -> None:
         if self._client:
@@ -154,8 +132,8 @@ class EventDispatcher:
             case StreamReset(stream_id, error_code):
                 self._fail_stream(stream_id, reset_failure(error_code))
             case StreamFailed(stream_id, status, reason, _, unprocessed):
-                # Above the last id of a GOAWAY is "unprocessed"; never handed to the transport says more: no server can
-                # have counted it against a limit of its own (gRFC A6, transparent retries).
+                # "unprocessed" means above a GOAWAY's last stream ID. "unsent" is stronger: the stream never reached
+                # the transport, so it can be retried without limit (gRFC A6, transparent retries).
                 unsent = unprocessed and stream_id >= self._connection.writer.handed
                 self._fail_stream(stream_id, Failure(status, reason, unprocessed=unprocessed, unsent=unsent))
             case ConnectionFailed(error):
@@ -176,7 +154,7 @@ class EventDispatcher:
 
     def _goaway(self, error_code: int, debug: bytes) -> None:
         error = None
-        # gRFC A8: ENHANCE_YOUR_CALM with this very text is the server's complaint about our pings, and no other flood.
+        # gRFC A8: only ENHANCE_YOUR_CALM with this exact debug data is about our keepalive pings.
         calm = error_code == ErrorCodes.ENHANCE_YOUR_CALM
         if error_code != ErrorCodes.NO_ERROR:
             text = debug[:128].decode("utf-8", "replace")
@@ -193,24 +171,32 @@ def _name(error_code: int) -> str:
 quiet_hpack()
 
 
-_CLOSING: Final = 1.0
+_CLOSE_TIMEOUT: Final = 1.0
 """Seconds that the byte stream may take to close."""
 _STALL: Final = 20.0
-"""Seconds that a peer may go on asking without reading the answers."""
-_LAST_WORDS: Final = 0.5
-"""Seconds in which the reader may find out why the writer failed: an alert of TLS comes before the reset."""
-_NO_POLICIES: Final = UpkeepSettings(patience=PatienceSettings(inf, inf, inf, inf))
+"""Seconds that a peer may keep sending control frames without reading our acknowledgements."""
+_WRITE_ERROR_GRACE: Final = 0.5
+"""Seconds for the reader to find the cause of a write error: a TLS alert precedes the reset."""
+_NO_TIMEOUTS: Final = UpkeepSettings(patience=PatienceSettings(inf, inf, inf, inf))
 
 
 @set_module("orbit_net.net")
 class Connection:
-    """Runs a :class:`orbit_net._rpc.http2.Connection` over any anyio byte stream.
+    """An HTTP/2 connection over any anyio byte stream. :meth:`run` drives it.
 
-    ``on_request(stream)`` is told of each new stream of a server; ``on_change()`` of whatever may matter to an owner:
-    settings arrived, a GOAWAY came, a slot became free, the connection ended. Both are called in the reader's task and
-    must not block. ``error`` says why the connection ended, and is None while it lives or when it ended as agreed;
-    ``pinged_too_often`` whether the peer ended it for our pings. ``upkeep`` are the policies of its life, none without;
-    ``chance`` between -1 and 1 sets its maximum age apart from others', ``began`` is when its TLS handshake did.
+    ``error`` is the reason why the connection ended, and None while it is open or after a graceful close.
+    ``pinged_too_often`` is true if the peer closed it with ``too_many_pings``.
+
+    Args:
+        transport: The connected byte stream.
+        client: Whether this is the client side.
+        settings: Local HTTP/2 settings and message limits.
+        limits: Limits against flood attacks.
+        upkeep: Keepalive, age and timeout settings. Without them no timeout applies.
+        chance: Jitter for the maximum age, from -1 to 1.
+        began: The event loop time when the TLS handshake started.
+        on_request: Called with each new stream, on a server. Must not block.
+        on_change: Called when SETTINGS or GOAWAY arrive, a stream is released or the connection ends. Must not block.
     """
 
     def __init__(
@@ -239,59 +225,59 @@ class Connection:
         self.on_change = on_change
         self._transport = transport
         self.attributes: TypedAttributeProvider = transport
-        """What the byte stream knows of itself: anyio's attributes of sockets and of TLS, where it has them."""
+        """The byte stream's anyio attributes, for sockets and TLS."""
         self._streams: dict[int, Stream] = {}
         self.late_answers = LateAnswers(self.wire)
         self.writer = Writer(self.wire, transport, self._streams)
         self.wake_writer = self.writer.wake
         self.dispatch = EventDispatcher(self, self._streams, on_request).dispatch
-        self._upkeep_settings = upkeep or _NO_POLICIES
-        self._chance = chance
+        self._timer_settings = upkeep or _NO_TIMEOUTS
+        self._jitter = chance
         self._began = began
-        self._upkeep: ConnectionTimers | None = None
+        self._timers: ConnectionTimers | None = None
         self.tasks: RecurringTasks | None = None
         self._ending = False
         self._reading = self._writing = True
-        self._over = Signal()  # one of the two is, or the connection
+        self._ended = Signal()  # set when the reader, the writer or the connection ends
         self._read_scope = anyio.CancelScope()
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle ---
 
     async def run(self) -> None:
-        """Read and write until the connection is over. Never raises for what the network or the peer did.
+        """Read and write until the connection ends. Network and peer errors are recorded in ``error``, not raised.
 
-        Cancellation closes the byte stream at once; open streams fail with UNAVAILABLE.
+        Cancellation closes the byte stream immediately, and open streams fail with UNAVAILABLE.
         """
         try:
             async with TaskOwner("a connection") as tasks:
                 with self._read_scope:
                     await self._read(self._begin(tasks))
                 self._reading = False
-                self._over.set()
-                # What is queued may still leave, for as long as the upkeep lets it.
+                self._ended.set()
+                # Flush what is queued, until the timers abort the connection.
                 self._end()
                 while self._writing:
-                    await self._over.wait()
-        except BaseException as error:  # noqa: BLE001 - a defect of ours, or of a user's byte stream, ends this alone
+                    await self._ended.wait()
+        except BaseException as error:  # noqa: BLE001 - a bug here or in a custom byte stream ends only this connection
             reraise_fatal(error)
             if not is_loop_shutdown(error):
                 _log.exception("internal error in %r", self)
             self.error = InternalError(f"the connection failed: {shown(error)}")
         finally:
             self.closed = True
-            if self._upkeep is not None:
-                self._upkeep.stop()
+            if self._timers is not None:
+                self._timers.stop()
                 self.writer.stop()
-            self._over.set()
+            self._ended.set()
             self._fail_all(Failure(Status.UNAVAILABLE, str(self.error or "the connection was closed")))
-            await close_stream(self._transport, _CLOSING)
+            await close_stream(self._transport, _CLOSE_TIMEOUT)
             self.notify_owner()
 
     def _begin(self, tasks: Tasks) -> ConnectionTimers:
         now = anyio.current_time()
         self.wire.tick(now)
         born = now if self._began is None else self._began
-        upkeep = self._upkeep = ConnectionTimers(self, self._upkeep_settings, born=born, chance=self._chance)
+        upkeep = self._timers = ConnectionTimers(self, self._timer_settings, born=born, chance=self._jitter)
         self.tasks = RecurringTasks(tasks)
         self.tasks.begin(self._write)
         self.tasks.begin(upkeep.run)
@@ -305,12 +291,12 @@ class Connection:
 
     @property
     def lives(self) -> bool:
-        """Whether the end has not begun; a connection that drains lives as long as its calls."""
+        """Whether the connection has not started to close. True while it drains."""
         return not (self.closed or self._ending)
 
     @property
     def ready(self) -> bool:
-        """Whether the peer's SETTINGS have arrived, so that it certainly speaks HTTP/2."""
+        """Whether the connection is usable and the peer's SETTINGS have arrived."""
         return self.usable and self.wire.peer.received
 
     @property
@@ -319,21 +305,21 @@ class Connection:
         return self.usable and self._state.can_open
 
     async def wait_closed(self) -> None:
-        """Wait until the connection is over, all but the closing of its byte stream."""
+        """Wait until the connection has ended. Its byte stream may still be closing."""
         while not self.closed:
-            await self._over.wait()
+            await self._ended.wait()
 
     def drain(self, reason: bytes = b"") -> None:
-        """Finish gracefully: open streams go on to their end, new ones are turned away, then the connection closes."""
+        """Send GOAWAY, reject new streams, and close when the open ones have finished."""
         self.wire.drain(reason)
         self.wake_writer()
-        if self._upkeep is not None:
-            self._upkeep.nudge()
+        if self._timers is not None:
+            self._timers.nudge()
 
     def close(
         self, message: str = "the connection was closed", error_code: int = ErrorCodes.NO_ERROR, debug: bytes = b""
     ) -> None:
-        """End now: say GOAWAY, fail what is open, flush, close. No effect when that is under way."""
+        """Send GOAWAY, fail open streams with UNAVAILABLE, flush and close. No effect if already closing."""
         if self._ending:
             return
         self.wire.goaway(error_code, debug)
@@ -346,8 +332,8 @@ class Connection:
             self._ending = self.writer.stopping = True
             self.wake_writer()
             self.notify_owner()
-            if self._upkeep is not None:
-                self._upkeep.nudge()
+            if self._timers is not None:
+                self._timers.nudge()
 
     def _fail_all(self, failure: Failure) -> None:
         for stream in list(self._streams.values()):
@@ -355,11 +341,11 @@ class Connection:
         self.writer.wake_all()
 
     def notify_owner(self) -> None:
-        """Tell the owner that something may matter to it."""
+        """Call ``on_change``, if it is set."""
         if self.on_change is not None:
             self.on_change()
 
-    # --- streams ---------------------------------------------------------------------------------
+    # --- streams ---
 
     def open_stream(
         self,
@@ -370,10 +356,17 @@ class Connection:
         *,
         more: bool = False,
     ) -> Stream:
-        """Begin a request (client); raises :class:`LocalProtocolError` unless :attr:`can_open`.
+        """Open a client stream and queue its request headers.
 
-        ``max_message``: bytes of a message of the response, where less is allowed than on the connection. ``more``: a
-        message follows without an await between, and so the headers leave with it.
+        Args:
+            template: The constant header fields.
+            extra: Further fields, sent last.
+            early: Further fields that must precede custom metadata, such as ``grpc-timeout``.
+            max_message: A response size limit below the connection's.
+            more: A message follows without an await, so the headers are written with it.
+
+        Raises:
+            LocalProtocolError: :attr:`can_open` is false.
         """
         stream = Stream(self, self.wire.open_stream(template, extra, early))
         self.wire.counters.opened_at = time()
@@ -384,18 +377,18 @@ class Connection:
             self.wake_writer()
         if self._state.exhausted:
             self.notify_owner()
-        if self._upkeep is not None and self._upkeep.dormant:
-            self._upkeep.nudge()
+        if self._timers is not None and self._timers.dormant:
+            self._timers.nudge()
         return stream
 
     def release(self, stream: Stream) -> None:
-        """Forget a stream whose call is over."""
+        """Remove a stream whose call has ended."""
         if self._streams.pop(stream.id, None) is None:
             return
         wire = self.wire
         wire.release(stream.id)
-        if not self._streams and self._upkeep is not None and self._upkeep.counts_idle:
-            self._upkeep.on_idle()
+        if not self._streams and self._timers is not None and self._timers.counts_idle:
+            self._timers.on_idle()
         if self.writer.send_waiters:
             self.writer.wake_ready()
         if wire.wants_write:
@@ -412,7 +405,7 @@ class Connection:
         """How many calls hold a stream of this connection."""
         return len(self._streams)
 
-    # --- the writer ------------------------------------------------------------------------------
+    # --- the writer ---
 
     async def _write(self) -> None:
         rests = False
@@ -422,23 +415,23 @@ class Connection:
             self._ending = True
             await end_stream(self._transport)
         except LOST as error:
-            with anyio.move_on_after(_LAST_WORDS):
+            with anyio.move_on_after(_WRITE_ERROR_GRACE):
                 while self._reading:
-                    await self._over.wait()
+                    await self._ended.wait()
             self._lose(describe_loss(error), error)
             self._read_scope.cancel()
         except anyio.get_cancelled_exc_class() as error:
             reraise_fatal(error)
-            if not is_loop_shutdown(error):  # it comes from the byte stream, and would end this task alone
+            if not is_loop_shutdown(error):  # a foreign cancellation from the byte stream would end only this task
                 raise InternalError("writing was cancelled by the byte stream") from error
         finally:
             if not rests:
                 self._writing = False
-                self._over.set()
-                if self._upkeep is not None:
-                    self._upkeep.on_written()
+                self._ended.set()
+                if self._timers is not None:
+                    self._timers.on_written()
 
-    # --- the reader ------------------------------------------------------------------------------
+    # --- the reader ---
 
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
@@ -453,7 +446,7 @@ class Connection:
                 return
             except LOST as error:
                 self._lose(describe_loss(error), error)
-                if not wire.peer.received:  # what came instead of SETTINGS tells more
+                if not wire.peer.received:  # report what arrived instead of SETTINGS, which explains more
                     self.dispatch(wire.receive_eof())
                 return
             writer.heard = True
@@ -474,56 +467,56 @@ class Connection:
                     await self._flush_control()
 
     async def _flush_control(self) -> None:
-        """Stop reading while the answers that the peer provoked are not leaving (CVE-2019-9512 and kin)."""
+        """Stop reading until the control frames that the peer provoked are written (CVE-2019-9512 and similar)."""
         with anyio.move_on_after(_STALL) as stalled:
             await self.writer.flushed()
         if stalled.cancelled_caught:
-            self._lose(f"the peer read nothing for {_STALL:.0f} s and went on asking", None)
+            self._lose(f"the peer read nothing for {_STALL:.0f} s but kept sending control frames", None)
             self.abort()
 
-    # --- what the upkeep and the dispatcher find ---------------------------------------------------
+    # --- called by the timers and the dispatcher ---
 
     def rest(self) -> None:
-        """Do without the writing task until there is something to write."""
+        """Stop the writer task until there is something to write."""
         if self.tasks is not None:
             self.writer.rest(partial(self.tasks.begin, self._write))
 
     def flush(self) -> None:
-        """Have written what was queued outside of the reader, and end a connection that has nothing left to do."""
+        """Wake the writer if frames are queued, and close the connection if it has drained."""
         if self.wire.wants_write:
             self.wake_writer()
         if self.wire.drained:
             self._end()
 
     def abort(self) -> None:
-        """End without another word: the time for the last ones is over."""
+        """Close immediately, without flushing."""
         self._writing = False
-        self._over.set()
+        self._ended.set()
         self._read_scope.cancel()
 
     def give_up(self, message: str, debug: bytes) -> None:
-        """End because the peer is gone; should it only seem so, it reads a GOAWAY."""
+        """Close because the peer is unresponsive. GOAWAY is still sent, in case it is only slow."""
         if not self._ending:
             self._lose(message, None)
             self.wire.goaway(ErrorCodes.NO_ERROR, debug)
             self._end()
 
     def on_protocol_error(self, error: OrbitError) -> None:
-        """The peer broke the protocol; a GOAWAY that says so is queued."""
+        """Close after a protocol violation by the peer. The GOAWAY is already queued."""
         self.error = error
         self._end()
 
     def on_goaway(self, error: OrbitError | None, *, pinged_too_often: bool) -> None:
-        """A GOAWAY came; ``error`` is what it says, unless it was in peace."""
+        """Handle the peer's GOAWAY. ``error`` is None for NO_ERROR."""
         self.error = self.error or error
         self.pinged_too_often = self.pinged_too_often or pinged_too_often
         self.notify_owner()
         self.flush()
 
     def on_ping_acknowledged(self, opaque: bytes) -> None:
-        """A PING of ours was answered."""
-        if self._upkeep is not None:
-            self._upkeep.on_ping_acknowledged(opaque, self.wire.guard.now)
+        """Handle the acknowledgement of one of our PINGs."""
+        if self._timers is not None:
+            self._timers.on_ping_acknowledged(opaque, self.wire.guard.now)
             self.flush()
 
     def _lose(self, message: str, cause: BaseException | None) -> None:
@@ -532,7 +525,7 @@ class Connection:
             self.error.__cause__ = cause
         failure = Failure(Status.UNAVAILABLE, str(self.error or message))
         if self.wire.client:
-            # What is queued will not be sent any more, so that these streams certainly never reached the peer.
+            # Discard the queue, so that these streams certainly never reach the peer.
             self.wire.outbox.clear()
             for stream_id, stream in self._streams.items():
                 if stream_id >= self.writer.handed:

@@ -1,4 +1,4 @@
-"""What observers are told of one connection."""
+"""Observer events for the opening and closing of one connection."""
 
 from __future__ import annotations
 
@@ -13,37 +13,37 @@ if TYPE_CHECKING:
 
 
 _CLOSED: Final = "the connection was closed by the peer"
-"""What a connection says that has read the end of its byte stream."""
+"""The error text of a connection that has read EOF."""
 
 
 class ConnectionReport:
-    """Tells that a connection is open, and then how it has ended, once. ``target`` is "" at a server."""
+    """Emits ``ConnectionOpened``, and later one event for the connection's end. ``target`` is "" on a server."""
 
-    __slots__ = ("_audience", "_connection", "_over", "_side", "_target")
+    __slots__ = ("_audience", "_connection", "_ended", "_side", "_target")
 
     def __init__(self, audience: Audience, side: Side, target: str, connection: Connection) -> None:
         self._audience = audience
         self._side: Side = side
         self._target = target
         self._connection = connection
-        self._over = False
+        self._ended = False
         audience.tell(ConnectionOpened(side, target, connection.peer))
 
     async def follow(self) -> None:
-        """Wait for the end, and tell it: also when nobody may wait for it any longer."""
+        """Wait for the connection to close and emit its end, also if this is cancelled."""
         try:
             await self._connection.wait_closed()
         finally:
             self.end()
 
     def end(self) -> None:
-        """Tell the end; no effect the second time."""
-        if self._over:
+        """Emit ``ConnectionLost`` or ``ConnectionDrained``, once."""
+        if self._ended:
             return
-        self._over = True
+        self._ended = True
         facts = self._side, self._target, self._connection.peer
         error = str(self._connection.error or "")
-        # Some close as soon as they have said GOAWAY, which is in order too.
+        # EOF after a GOAWAY is a graceful close too.
         if error == _CLOSED and self._connection.wire.goaway_received is not None:
             error = ""
         self._audience.tell(ConnectionLost(*facts, error) if error else ConnectionDrained(*facts))

@@ -1,9 +1,9 @@
-"""What has to happen on a connection when nothing happens: one task that sleeps until the next thing is due."""
+"""The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 import anyio.lowlevel
@@ -17,34 +17,31 @@ from orbit_net._rpc.http2.peer_timeouts import PatienceSettings, PeerTimeouts
 
 if TYPE_CHECKING:
     from orbit_net._base.aio.backend import Wakeup
-    from orbit_net._rpc.http2 import Connection as Wire
-    from orbit_net._rpc.http2 import Event
     from orbit_net._rpc.http2.keepalive import ServerKeepaliveSettings
-    from orbit_net._rpc.transport.recurring_tasks import RecurringTasks
-    from orbit_net._rpc.transport.writer import Writer
+    from orbit_net._rpc.transport.connection import Connection
 
 
 _KEEPALIVE_PING: Final = b"orbitliv"
 _PROBE: Final = b"orbitbdp"
-_DRAIN_ANSWER: Final = 5.0
-"""Seconds that a peer has for the one PING of a drain; it may be gone, and a drain has to come to its end."""
-_QUIET_TURNS: Final = 5
-"""Turns of the event loop without anything read, after which nothing lies there: from socket to reader takes some."""
-_MOST_TURNS: Final = 100
-"""A peer that sends without a pause is heard out for some megabytes."""
+_DRAIN_ACK_TIMEOUT: Final = 5.0
+"""Seconds to wait for the PING acknowledgement between the two GOAWAYs of a drain."""
+_QUIET_ITERATIONS: Final = 5
+"""Loop iterations without I/O after which the socket counts as empty. Data needs a few to reach the reader."""
+_MAX_ITERATIONS: Final = 100
+"""The most loop iterations to wait for a peer that never pauses."""
 _FLUSH: Final = 5.0
-"""Seconds that the last frames may take to leave."""
+"""Seconds allowed for flushing the last frames."""
 _LINGER: Final = 1.0
-"""Seconds that a finished connection goes on reading, lest the system resets it before the peer has read all."""
-_RESTFUL: Final = 5.0
-"""Seconds without a call and without a byte after which a connection rests: calls come one after the other."""
+"""Seconds that a closing connection keeps reading. Closing with unread data would send a TCP reset."""
+_DORMANT_AFTER: Final = 5.0
+"""Seconds without calls or traffic after which a connection becomes dormant."""
 _NEVER: Final = float("inf")
 
 
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class UpkeepSettings:
-    """The policies of one connection, for its driver; users set them in ChannelSettings and ServerSettings."""
+    """The timer settings of one connection. Users set them through ChannelSettings and ServerSettings."""
 
     keepalive: KeepaliveSettings | ServerKeepaliveSettings = field(default_factory=KeepaliveSettings)
     life: LifeSettings = field(default_factory=LifeSettings)
@@ -52,55 +49,15 @@ class UpkeepSettings:
     adaptive_window: bool = False
 
 
-class MaintainedConnection(Protocol):
-    """What the policies look at, and what they do: the verbs of an :class:`orbit_net.net.Connection`."""
-
-    wire: Wire
-    writer: Writer
-    tasks: RecurringTasks | None
-
-    @property
-    def lives(self) -> bool:
-        """Whether the end has not begun."""
-
-    @property
-    def open_streams(self) -> int:
-        """How many calls there are."""
-
-    def dispatch(self, events: list[Event]) -> None:
-        """Hand on what a policy has made of the peer's silence."""
-
-    def rest(self) -> None:
-        """Do without tasks that wait for nothing in particular."""
-
-    def flush(self) -> None:
-        """Have written what was queued, and end a connection that has nothing left to do."""
-
-    def give_up(self, message: str, debug: bytes) -> None:
-        """End because the peer is gone."""
-
-    def abort(self) -> None:
-        """End without another word."""
-
-    def drain(self, reason: bytes = b"") -> None:
-        """Finish gracefully."""
-
-    def close(self, message: str = ..., error_code: int = ..., debug: bytes = ...) -> None:
-        """End now."""
-
-
 class ConnectionTimers:
-    """Executes the pure policies of :mod:`orbit_net._rpc.http2` on one connection that was made at ``born``.
+    """Runs the sans-IO timer policies of :mod:`orbit_net._rpc.http2` for the connection that owns it.
 
-    While ``dormant`` nothing is under way that could take too long, and it sleeps until its age or keepalive is due: so
-    it has to be told by :meth:`nudge` of the next call, and of whatever is read. Where the event loop can call it when
-    it is due, it has no task then, and the connection rests: most are idle, and that is a fifth of their memory. While
-    ``counts_idle``, the end of the last call has to be told to :meth:`on_idle`.
+    While ``dormant``, no peer timeout is pending and only age and keepalive are due, so the connection must call
+    :meth:`nudge` on the next call or read. On asyncio a dormant connection also stops its timer and writer tasks, which
+    saves a fifth of its memory. If ``counts_idle`` is set, it must call :meth:`on_idle` when its last call ends.
     """
 
-    def __init__(
-        self, connection: MaintainedConnection, settings: UpkeepSettings, *, born: float, chance: float
-    ) -> None:
+    def __init__(self, connection: Connection, settings: UpkeepSettings, *, born: float, chance: float) -> None:
         wire, keepalive = connection.wire, settings.keepalive
         without_calls = not wire.client or bool(keepalive.permit_without_calls)
         self.dormant = False
@@ -121,29 +78,28 @@ class ConnectionTimers:
         self._writes = 0
         self._writing_since = born
         self._nudged: Wakeup | None = None
-        self._is_stirred = False
+        self._was_nudged = False
         self._due_at: float | None = None
         self._is_resting = False
         self._alarm: Any = None
 
     async def run(self) -> None:
-        """Act whenever something is due, until cancelled, or until the connection rests."""
+        """Run the timers until cancelled, or until the connection goes dormant on asyncio."""
         here = current_backend()
         due, new_wakeup = self._due_at, here.new_wakeup
         if due is None:
             due = self._due(self._last_call_at, calls=False)
         else:
-            # A task that is eager would act within the call, or the read, by which the rest has ended.
+            # An eager task would otherwise run inside the call or read that woke it.
             await anyio.lowlevel.checkpoint()
         while True:
-            # The event is there before anything is looked at, for a nudge may come from within: what a policy ends
-            # makes room for a call that waits, whose stream wakes the keepalive. A Signal would have forgotten it.
+            # Create the event first: act() itself may cause a nudge, when it ends a stream and a queued call opens one.
             nudged = self._nudged = new_wakeup()
             if anyio.current_time() >= due:
-                await self._hear_out()
-            self._is_stirred = False
+                await self._catch_up()
+            self._was_nudged = False
             due = self.act(anyio.current_time())
-            if self.dormant and self._connection.lives and not self._is_stirred and here.call_at is not None:
+            if self.dormant and self._connection.lives and not self._was_nudged and here.call_at is not None:
                 self._due_at, self._is_resting = due, True
                 self._alarm = here.call_at(due, self.nudge) if due < _NEVER else None
                 self._connection.rest()
@@ -151,24 +107,23 @@ class ConnectionTimers:
             with anyio.CancelScope(deadline=due):
                 await nudged.wait()
 
-    async def _hear_out(self) -> None:
-        """Let the reader take what has arrived, and the writer send what it can, before a silence of the peer is judged
-        that may be our own.
+    async def _catch_up(self) -> None:
+        """Let the reader and writer catch up before a timeout is blamed on the peer.
 
-        A handler computes for half a minute, or the machine sleeps: then the answer to a ping lies in the socket, a
-        GOAWAY in our queue, and their deadlines have passed, when this task, the reader and the writer get their turns.
+        After the loop was blocked or the machine slept, deadlines have expired although a ping's acknowledgement may be
+        waiting in the socket, or a GOAWAY in our queue.
         """
         guard, writer, quiet = self._wire.guard, self._connection.writer, 0
-        for _ in range(_MOST_TURNS):
+        for _ in range(_MAX_ITERATIONS):
             before = guard.now, writer.writes
             await anyio.lowlevel.checkpoint()
             quiet = quiet + 1 if (guard.now, writer.writes) == before else 0
-            if quiet == _QUIET_TURNS:
+            if quiet == _QUIET_ITERATIONS:
                 return
 
     def nudge(self) -> None:
-        """Act now: something has begun."""
-        self._is_stirred = True
+        """Check the timers now, because the connection's state has changed."""
+        self._was_nudged = True
         if self._is_resting and self._connection.tasks is not None:
             self.stop()
             self._connection.tasks.begin(self.run)
@@ -176,28 +131,28 @@ class ConnectionTimers:
             self._nudged.set()
 
     def stop(self) -> None:
-        """Rest no more: the connection is over, or something has begun."""
+        """Cancel the scheduled wake-up of a dormant connection."""
         self._is_resting = False
         if self._alarm is not None:
             self._alarm.cancel()
             self._alarm = None
 
     def on_idle(self) -> None:
-        """Note when the last call has ended: the last bytes may have come long before, and the last look too."""
+        """Record when the last call ended, which may be long after the last read or timer check."""
         try:
             self._last_call_at = anyio.current_time()
-        except RuntimeError:  # ended by the garbage collector, which may run where no event loop does
+        except RuntimeError:  # called by the garbage collector, outside an event loop
             self._last_call_at = self._wire.guard.now
 
     def act(self, now: float) -> float:
-        """Do what is due at ``now``; return when to come again."""
+        """Perform whatever is due at ``now``, and return the next due time."""
         connection = self._connection
         if not connection.lives:
             return self._finish(now)
         calls = connection.open_streams > 0
         self._idle_since = None if calls else self._last_call_at
         if self.dormant:
-            self._writing_since = now  # what is being written was not there before
+            self._writing_since = now  # the current write started after the connection woke
         connection.dispatch(self._peer_timeouts.check(now))
         self._keep_alive(now, calls=calls)
         self._check_age(now)
@@ -205,17 +160,17 @@ class ConnectionTimers:
         self._finish_drain(now)
         connection.flush()
         quiet = connection.writer.idle and self._peer_timeouts.quiet
-        self.dormant = quiet and now >= self._wire.guard.now + _RESTFUL
+        self.dormant = quiet and now >= self._wire.guard.now + _DORMANT_AFTER
         return self._due(now, calls=calls)
 
     def _due(self, now: float, *, calls: bool) -> float:
         if not self._connection.lives:
             return _NEVER
         return min(
-            # A call that begins now asks for a ping as soon as the keepalive's time is over.
+            # A call that starts now needs a ping one keepalive interval later.
             _NEVER if self.dormant else min(self._peer_timeouts.due(now), now + self._keepalive.interval),
             self._keepalive.due(self._wire.guard.now, calls=calls),
-            # With calls now, it cannot be idle for long enough before this.
+            # With open calls, the idle time starts now at the earliest.
             self._age.due(now if self._idle_since is None else self._idle_since),
             self._drain_due,
         )
@@ -238,23 +193,22 @@ class ConnectionTimers:
         if retirement.abort:
             self._connection.close("the connection reached its maximum age", debug=retirement.reason)
         elif self._wire.client:
-            # Without calls a client has nobody to warn; a server's client may be
-            # sending one right now, hence the two steps.
+            # An idle client can just close. A server drains, because a call may be in flight.
             self._connection.close("the connection was idle", debug=retirement.reason)
         else:
             self._connection.drain(retirement.reason)
 
     def _watch_writer(self, now: float) -> None:
-        """Give up a peer that reads nothing at all (CVE-2019-9511); its windows may be as open as can be."""
+        """Close the connection if the peer stops reading the socket, whatever its windows (CVE-2019-9511)."""
         writer = self._connection.writer
-        # Keepalive does not see this peer: it may send pings and requests all day and never read an answer.
+        # Keepalive misses this case: such a peer may keep sending.
         if writer.idle or writer.writes != self._writes:
             self._writes, self._writing_since = writer.writes, now
         elif now >= self._writing_since + self._stall:
             self._connection.give_up(f"the peer read nothing for {self._stall:g} s", b"slow_reader")
 
     def _finish(self, now: float) -> float:
-        """Leave the last frames their time to leave; return when it is over."""
+        """Bound the time for flushing a closing connection, and return that deadline."""
         if self._end_due == _NEVER:
             self._end_due = now + _FLUSH
         elif now >= self._end_due:
@@ -263,7 +217,7 @@ class ConnectionTimers:
         return self._end_due
 
     def on_written(self) -> None:
-        """Note that everything has left: only the peer's end is still to come."""
+        """Start the linger period: everything is written, and only the peer's close is outstanding."""
         self._end_due = min(self._end_due, anyio.current_time() + _LINGER)
         self.nudge()
 
@@ -271,24 +225,23 @@ class ConnectionTimers:
         if not self._wire.drain_announced:
             self._drain_due = _NEVER
         elif self._drain_due == _NEVER:
-            self._drain_due = now + _DRAIN_ANSWER
-        # A client that is stopped, or that answers no PING, must not keep a server from its end: what it has sent by
-        # now has had several round trips to arrive.
+            self._drain_due = now + _DRAIN_ACK_TIMEOUT
+        # A client that never acknowledges the PING must not block the drain. Its calls in flight have arrived by now.
         elif now >= self._drain_due:
             self._drain_due = _NEVER
             self._wire.finish_drain()
 
-    # --- the adaptive window ---------------------------------------------------------------------
+    # --- BDP estimation ---
 
     def on_received(self, size: int, now: float) -> None:
-        """Count what has arrived, and measure the line when that says something."""
+        """Count received bytes, and send a BDP ping if the estimator asks for one."""
         if self.estimator is not None and self.estimator.received(size, now):
             self._wire.ping(_PROBE)
 
     def on_ping_acknowledged(self, opaque: bytes, now: float) -> None:
-        """Take the answer to one of our pings."""
+        """Handle the acknowledgement of a keepalive or BDP ping."""
         if opaque == _KEEPALIVE_PING:
-            self.nudge()  # what is due next is no longer the end
+            self.nudge()  # the keepalive timeout is no longer due
         elif opaque == _PROBE and self.estimator is not None:
             size = self.estimator.answered(now)
             if size is not None:

@@ -1,4 +1,4 @@
-"""From an address to a connected socket."""
+"""Opening a TCP or Unix socket to an address."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ if TYPE_CHECKING:
 
 
 _DELAY: Final = 0.25
-"""Seconds that an address has to itself (RFC 8305 §5)."""
+"""Seconds before the next address is tried in parallel (RFC 8305 §5)."""
 _PAUSE: Final = 0.005
-"""Seconds between two attempts at a Unix socket whose backlog is full: the system does not say when it has room."""
+"""Seconds between attempts on a Unix socket with a full backlog, for which there is no readiness event."""
 
 
 async def connect(address: Address, *, tcp_keepalive: float | None = None) -> SocketStream:
-    """Open a stream to ``address``; raises :class:`ConnectError` with the system's reason.
+    """Connect to ``address``. Raises :class:`ConnectError` with the system's reason.
 
-    A name is looked up, and where it stands for several addresses they are raced (RFC 8305). ``tcp_keepalive`` is for
-    :func:`~orbit_net.net.prepare_socket`. Cancellation closes what was opened.
+    A host name is resolved, and its addresses are raced (RFC 8305). ``tcp_keepalive`` is as for
+    :func:`~orbit_net.net.prepare_socket`. Cancellation closes any socket that was opened.
     """
     try:
         need_sockets(address)
         if isinstance(address, UnixAddress):
             return SocketStream(await _open(_socket.AF_UNIX, address.path, tcp_keepalive))
         return SocketStream(await _connect_tcp(address, tcp_keepalive))
-    except ConnectError:  # it has said all
+    except ConnectError:  # already has the full message
         raise
-    except (OSError, ValueError) as error:  # ValueError: text that is no path for the system
+    except (OSError, ValueError) as error:  # ValueError: an invalid path
         raise ConnectError(f"cannot connect to {address}: {error}") from error
 
 
@@ -58,7 +58,7 @@ async def _connect_tcp(address: TcpAddress, tcp_keepalive: float | None) -> _soc
 
 
 def _family(host: str) -> int | None:
-    """Return the family of an address in numbers, None for a name, or for an address with a zone."""
+    """Return the family of an IP address, or None for a host name or an address with a zone."""
     for family in (_socket.AF_INET, _socket.AF_INET6):
         try:
             _socket.inet_pton(family, host)

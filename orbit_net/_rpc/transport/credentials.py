@@ -1,4 +1,4 @@
-"""The certificates that a channel or a server uses now, and those that it will use next."""
+"""TLS credentials of a channel or server: building the SSL context, and reloading rotated certificates."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Signature = tuple[tuple[int, int, int, int] | None, ...]
 
 
 def signature(config: TlsConfig) -> Signature:
-    """Return what changes when one of the files does: device, inode, size and time, or None for one that is missing."""
+    """Return each file's device, inode, size and mtime (None if it is missing), to detect changes."""
     return tuple(map(_stat, config.files))
 
 
@@ -58,16 +58,15 @@ def _stat(file: File) -> tuple[int, int, int, int] | None:
 
 
 def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
-    """Read the files; raises :class:`ConfigurationError` for what is missing, unreadable, or does not fit together."""
-    if not ssl.HAS_NEVER_CHECK_COMMON_NAME:  # as every OpenSSL can; Pyodide's module has the names, and nothing behind
-        raise ConfigurationError("there is no TLS in this Python, as in a browser: its ssl module is an empty one")
+    """Build an SSL context. Raises :class:`ConfigurationError` for missing, unreadable or mismatched files."""
+    if not ssl.HAS_NEVER_CHECK_COMMON_NAME:  # Pyodide's ssl module is a stub
+        raise ConfigurationError("TLS is not available: this Python's ssl module is a stub, as in a browser")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = _MINIMUM[config.minimum_version]
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     context.set_ciphers(_CIPHERS)
     context.set_alpn_protocols(["h2"])
-    # RFC 9525: a name of a server stands among the alternative names. What the subject is called, an authority may not
-    # even have checked.
+    # RFC 9525: match only subject alternative names. A CA may not have checked the common name.
     context.hostname_checks_common_name = False
     # Any trusted certificate ends a chain, not only a self-signed one (RFC 5280 §6.1.1), as in grpcio and Go.
     context.verify_flags |= _PARTIAL_CHAIN
@@ -77,7 +76,7 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
         raise ConfigurationError("a server with TLS needs a certificate")
     if server:
         context.verify_mode = _VERIFY[config.client_verification]
-        # Nobody is verified, so nobody need be trusted.
+        # Without client verification, no CA is needed.
         if context.verify_mode is ssl.CERT_NONE:
             return context
         if config.ca is None:
@@ -173,15 +172,14 @@ def _read(source: Pem, what: str) -> bytes:
 
 @set_module("orbit_net.net")
 class Credentials:
-    """One side's :class:`TlsConfig`, its files read; makes TLS streams.
+    """The loaded certificates of a :class:`TlsConfig`, for one side. Performs TLS handshakes.
 
-    A change of the files makes a new :class:`ssl.SSLContext`, which takes the place of the old one at once or not at
-    all: a handshake uses one or the other, never a mixture. Raises :class:`ConfigurationError` for files that are not
-    usable now.
+    A reload replaces the :class:`ssl.SSLContext` atomically, so a handshake never mixes old and new files. Raises
+    :class:`ConfigurationError` if the files are unusable.
     """
 
     needs_alpn: ClassVar[bool] = True
-    """Whether a peer that says nothing of its protocol is refused, as RFC 9113 §3.3 has it."""
+    """Whether a peer that does not negotiate ALPN is rejected (RFC 9113 §3.3)."""
     _owns_context: ClassVar[bool] = True
     """Whether ``_build`` returns a new context, which may be changed."""
 
@@ -189,8 +187,8 @@ class Credentials:
         self.config = config
         self._server = server
         self._current = config  # with the provider's latest material
-        self._complaint: object = None
-        self._twin: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
+        self._last_error: object = None
+        self._unchecked: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
         self._watched = anyio.Lock()
@@ -201,7 +199,7 @@ class Credentials:
 
     @classmethod
     def for_client(cls, config: TlsConfig) -> Self:
-        """Return what a channel presents and trusts."""
+        """Return the credentials for a channel."""
         return cls(config, server=False)
 
     def reload(self) -> None:
@@ -210,15 +208,15 @@ class Credentials:
         Raises :class:`ConfigurationError` for certificates that are not usable; then the old ones stay.
         """
         with self._loading:
-            seen = self._look()
+            seen = self._fingerprint()
             self._context = self._build()
             self._loaded = seen
 
     async def watch(self) -> None:
         """Poll the files and the provider every ``poll_interval`` seconds until cancelled; return if there are none.
 
-        What is broken or half written is left out, with a warning for each change, and tried again. Of several
-        channels that share these credentials, one polls, and the next one after its end.
+        Invalid or half-written files are skipped, with one warning per change. If several channels share these
+        credentials, only one polls at a time.
         """
         interval = self.config.poll_interval
         if interval and (self.config.files or self.config.provider is not None):
@@ -238,20 +236,20 @@ class Credentials:
             return
         seen = None
         try:
-            seen = self._look()
+            seen = self._fingerprint()
             if seen != self._loaded:
                 self._context, self._loaded = self._build(), seen
-                _log.info("new handshakes use the certificates that were changed: %r", self._current)
-            self._complaint = None
+                _log.info("reloaded TLS certificates for new handshakes: %r", self._current)
+            self._last_error = None
         except ConfigurationError as error:
             # Once for each change: a pair is often written one file after the other.
-            if self._complaint != (seen, str(error)):
-                self._complaint = seen, str(error)
-                _log.warning("the new certificates are not used: %s", error)
+            if self._last_error != (seen, str(error)):
+                self._last_error = seen, str(error)
+                _log.warning("failed to reload TLS certificates, keeping the old ones: %s", error)
         finally:
             self._loading.release()
 
-    def _look(self) -> object:
+    def _fingerprint(self) -> object:
         """Call the provider, and return a value that changes with the certificates.
 
         To be called before the files are read, so that the next poll sees a change made in between.
@@ -284,9 +282,9 @@ class Credentials:
         return context
 
     async def accept(self, transport: ByteStream) -> TlsStream:
-        """Do the server's part of a handshake; raises :class:`ConnectError` that says which check failed.
+        """Perform the server's TLS handshake. Raises :class:`ConnectError` with the check that failed.
 
-        Cancellation, as a failure, closes the transport.
+        Failure or cancellation closes the transport.
         """
         try:
             await self._before_handshake()
@@ -298,9 +296,9 @@ class Credentials:
         return stream
 
     async def connect(self, connector: Callable[[], Awaitable[ByteStream]], host: str, target: str) -> TlsStream:
-        """Open a stream and do the client's part of a handshake with ``host``; raises as :meth:`accept` does.
+        """Open a stream with ``connector()`` and perform the client's TLS handshake with ``host``.
 
-        ``target`` is what the text of the error calls the server.
+        Raises :class:`ConnectError`, which names ``target`` and the check that failed.
         """
         await self._before_handshake()
         name, context = host_of(self.config.server_name or host), self._context
@@ -327,18 +325,18 @@ class Credentials:
         return stream
 
     async def _without_name_check(self, target: str) -> ssl.SSLContext:
-        """Return a twin of the context that verifies the chain, and leaves the host name to the caller."""
+        """Return a copy of the context that verifies the chain but leaves the host name check to the caller."""
         context = self._context
-        if self._twin is None or self._twin[0] is not context:
+        if self._unchecked is None or self._unchecked[0] is not context:
             try:
-                twin = await anyio.to_thread.run_sync(self._build, abandon_on_cancel=True)
+                unchecked = await anyio.to_thread.run_sync(self._build, abandon_on_cancel=True)
             except ConfigurationError as error:
-                if self._twin is None:
+                if self._unchecked is None:
                     raise ConnectError(f"no TLS connection to {target}: {error}") from error
             else:
-                twin.check_hostname = False
-                self._twin = context, twin
-        return self._twin[1]
+                unchecked.check_hostname = False
+                self._unchecked = context, unchecked
+        return self._unchecked[1]
 
 
 def _is_for(stream: TlsStream, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""Happy eyeballs: in which order, and when, several addresses are tried (RFC 8305, gRFC A61)."""
+"""Happy Eyeballs: staggered connection attempts to several addresses (RFC 8305, gRFC A61)."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ Won = TypeVar("Won")
 
 
 class HappyEyeballs:
-    """Pure: attempts ``0 … count - 1``, each begun ``delay`` seconds after the one before, or when that has failed.
+    """The sans-IO schedule of ``count`` attempts. Each starts ``delay`` seconds after the last, or on a failure.
 
-    Ask :meth:`due` what to begin, tell :meth:`failed` of each end; the first success ends the race.
+    Poll :meth:`due` for the next attempt, and report each failure to :meth:`failed`.
     """
 
-    __slots__ = ("_begun", "_count", "_delay", "_failed", "_next_at")
+    __slots__ = ("_count", "_delay", "_failed", "_next_at", "_started")
 
     def __init__(self, count: int, delay: float) -> None:
         self._count = count
         self._delay = delay
-        self._begun = 0
+        self._started = 0
         self._failed = 0
         self._next_at = -math.inf
 
     @property
     def next_at(self) -> float:
-        """When :meth:`due` gives something next, unless an attempt fails before that; infinite if never."""
-        return self._next_at if self._begun < self._count else math.inf
+        """When the next attempt is due, unless one fails earlier. Infinite if none is left."""
+        return self._next_at if self._started < self._count else math.inf
 
     @property
     def lost(self) -> bool:
@@ -46,22 +46,17 @@ class HappyEyeballs:
         return self._failed == self._count
 
     def due(self, now: float) -> int | None:
-        """Return the number of the attempt to begin now, if any."""
+        """Return the index of the attempt to start now, if any."""
         if now < self.next_at:
             return None
-        number = self._begun
-        self._begun += 1
+        number = self._started
+        self._started += 1
         self._next_at = now + self._delay
         return number
 
     def failed(self, now: float) -> None:
-        """Take notice that an attempt has failed: the next one need not wait."""
+        """Record a failed attempt, which makes the next one due immediately."""
         self._failed += 1
-        # The delay is there to spare the others a connection that the first may win. A refusal has come within a round
-        # trip, and nothing is left to wait for:
-        #
-        #     0 ms    [2001:db8::1]:443 begins
-        #     3 ms    … is refused            192.0.2.1:443 begins now, and not at 250 ms
         self._next_at = min(self._next_at, now)
 
 
@@ -71,11 +66,13 @@ async def race(
     failures: type[Exception],
     discard: Callable[[Won], None],
 ) -> tuple[list[Won], list[Exception]]:
-    """Return what the first attempt to succeed has opened, if any, and what the others have raised until then.
+    """Race connection attempts. Return the first result (in a list, empty if all failed) and the errors so far.
 
-    An attempt fails with ``failures``; anything else ends the race. Those that are under way when it is over are
-    cancelled, and should one have opened something all the same, ``discard`` closes it. So it does with everything when
-    the race itself is cancelled.
+    Args:
+        attempts: Functions that each open a connection. Those still running at the end are cancelled.
+        delay: Seconds between the starts of two attempts.
+        failures: The exception type of a failed attempt. Any other exception ends the race.
+        discard: Closes a surplus result, or the winner if the race is cancelled.
     """
     eyeballs, changed = HappyEyeballs(len(attempts), delay), Signal()
     won: list[Won] = []
@@ -88,7 +85,7 @@ async def race(
             errors.append(error)
             eyeballs.failed(anyio.current_time())
         else:
-            # Two may answer in one turn of the loop, before the cancellation reaches the second.
+            # Two attempts may succeed in one loop iteration, before the second is cancelled.
             if won:
                 discard(opened)
             won.append(opened)
@@ -113,10 +110,7 @@ async def race(
 
 
 def interleave(addresses: Sequence[Address]) -> list[Address]:
-    """Return the addresses with their families alternating, in the order of each, without repetitions.
-
-    The first stays the first (RFC 8305 §4): where one family does not work, the second attempt is of the other.
-    """
+    """Deduplicate addresses and interleave their families, keeping the first one first (RFC 8305 §4)."""
     families: dict[str, list[Address]] = {}
     for address in dict.fromkeys(addresses):
         families.setdefault(_family(address), []).append(address)

@@ -1,43 +1,25 @@
-"""The streams of one connection that a call has left, and whose answers are of interest all the same."""
+"""Tracking of responses that arrive after their stream was abandoned, for hedging statistics."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._rpc.http2 import Connection as Wire
     from orbit_net._rpc.http2 import HeaderBlock
+    from orbit_net._rpc.transport.stream import Stream
 
 
-_REMEMBERED: Final = 1_024
-"""Streams that are kept in mind: most have no answer, and stay until others come."""
-
-
-class LeftStream(Protocol):
-    """An :class:`orbit_net.net.Stream` that nobody wants any more."""
-
-    @property
-    def id(self) -> int:
-        """Its number."""
-
-    @property
-    def ended(self) -> bool:
-        """Whether its answer was received whole."""
-
-    @property
-    def failure(self) -> object:
-        """Why it has none."""
-
-    def release(self) -> None:
-        """Let go of it."""
+_MAX_TRACKED: Final = 1_024
+"""The number of abandoned streams tracked per connection. Most never get a response."""
 
 
 class LateAnswers:
-    """Tells of answers that were under way when their streams were reset.
+    """Reports responses that were in flight when their streams were reset.
 
-    Invariant: the streams here are those in ``awaited`` of the wire's state.
+    Invariant: the stream IDs here equal ``wire.state.awaited``.
     """
 
     __slots__ = ("_awaited", "_by_id")
@@ -49,23 +31,22 @@ class LateAnswers:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def add(self, stream: LeftStream, on_answer: Callable[[HeaderBlock], None]) -> None:
-        """Release a stream that nobody wants, and call ``on_answer(trailers)`` if the peer had answered it already.
+    def add(self, stream: Stream, on_answer: Callable[[HeaderBlock], None]) -> None:
+        """Release an abandoned stream, and call ``on_answer(trailers)`` if its response still arrives.
 
-        The call comes from the reader and must not block. It is about the last 1,024 streams of the connection.
+        The callback runs in the reader and must not block.
         """
-        # A hedged call sends a second attempt; the first answers OK, and the second is reset. The OK of the second is
-        # on its way already: the server did the work twice. How dear hedging is can only be told from such answers.
+        # Only such responses show that a cancelled hedge made the server do the work twice.
         still_open = not stream.ended and stream.failure is None
         stream.release()
         if still_open:
-            if len(self._by_id) >= _REMEMBERED:
+            if len(self._by_id) >= _MAX_TRACKED:
                 self._take(next(iter(self._by_id)))
             self._by_id[stream.id] = on_answer
             self._awaited.add(stream.id)
 
     def answered(self, stream_id: int, trailers: HeaderBlock) -> None:
-        """The answer of a stream has arrived."""
+        """Handle the late trailers of a stream."""
         on_answer = self._take(stream_id)
         if on_answer is not None:
             on_answer(trailers)

@@ -1,4 +1,4 @@
-"""What a connection was lost of, in the same words on every event loop."""
+"""Error messages for a lost connection that are the same on asyncio and trio."""
 
 from __future__ import annotations
 
@@ -14,19 +14,16 @@ if TYPE_CHECKING:
 
 
 LOST: Final = (anyio.BrokenResourceError, anyio.ClosedResourceError, OSError, ssl.SSLError)
-"""What reading from a byte stream and writing to it raise when the connection is gone."""
+"""The exceptions that a byte stream raises when its connection is lost."""
 
-# Which of these it is depends on who notices first, and so on the loop.
+# Which of these occurs depends on whether a read or a write fails first.
 _RESET: Final = frozenset({errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED, errno.ESHUTDOWN, errno.ENOTCONN})
 
 
 def describe_loss(error: BaseException) -> str:
-    """Say why ``error`` ended a connection.
-
-    It does not matter which half failed, nor how deep an event loop hides the system's error: the words are the same.
-    """
+    """Return why ``error`` ended a connection, however the event loop has wrapped the system's error."""
     if str(error) and not (isinstance(error, OSError) and error.errno is not None and error.strerror):
-        return str(error)  # TLS has said it already
+        return str(error)  # already explained, by the TLS layer
     for cause in _causes(error):
         if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno is not None:
             if cause.errno in _RESET:

@@ -1,4 +1,4 @@
-"""What counts the messages of one stream, and tells observers of them."""
+"""Per-stream message and byte counts for observers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,7 @@ if TYPE_CHECKING:
 
 
 class Meter:
-    """A :class:`StreamMeter`, and what is known of an attempt. Made only where somebody observes.
-
-    It is an :class:`AttemptRecord`, whose ``observers`` are told of messages. Those are
-    numbered only where somebody is.
-    """
+    """A :class:`StreamMeter` that is also the :class:`AttemptRecord` of its stream. Created only for observed calls."""
 
     __slots__ = (
         "compressed_size",
@@ -40,7 +36,7 @@ class Meter:
         "transparent",
         "waited",
     )
-    # Set by whoever makes one, in one step: of what a call that is observed costs more, half are calls of functions.
+    # Set by the creator: an __init__ call would be a large part of the cost of observing a call.
     peer: Any
     observers: list[CallObserver]
     tells: bool
@@ -59,35 +55,35 @@ class Meter:
     seconds: float
 
     def on_sent(self, message: bytes) -> None:
-        """Tell of a message that was queued."""
+        """Report a queued message to the observers."""
         self.sent += 1
         size = len(message)
-        # One that was compressed elsewhere, and is passed on as it is, does not know what it was.
+        # A message that was compressed elsewhere and is forwarded has no known original size.
         before = (message.size or size) if isinstance(message, CompressedMessage) else size
         for observer in self.observers:
             try:
                 observer.message_sent(self, before, size)
-            except BaseException as error:  # noqa: BLE001 - whatever an observer does, the call goes on
+            except BaseException as error:  # noqa: BLE001 - an observer must not fail the call
                 failed(observer, error)
 
     def on_received(self, message: bytes) -> None:
-        """Tell of a message that was taken; of one that is compressed when its size is known."""
+        """Count a consumed message. A compressed one is reported later, by :meth:`on_inflated`."""
         self.received += 1
         self.compressed_size = len(message)
         if type(message) is not CompressedMessage:
             self.on_inflated(len(message))
 
     def on_inflated(self, size: int) -> None:
-        """Tell of the message that was taken last, which has ``size`` bytes without its compression."""
+        """Report the last consumed message, whose uncompressed size is ``size``."""
         if self.tells:
             for observer in self.observers:
                 try:
                     observer.message_received(self, size, self.compressed_size)
-                except BaseException as error:  # noqa: BLE001 - see above
+                except BaseException as error:  # noqa: BLE001 - an observer must not fail the call
                     failed(observer, error)
 
     def on_released(self, stream: Stream) -> None:
-        """Take notice that the call has let go of the stream."""
+        """Called when the stream is released, if ``ends`` is set."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.number}, {self.sent_bytes} bytes sent, {self.received_bytes} received>"

@@ -1,7 +1,7 @@
-"""Which proxy a connection goes through: the user's choice, or the environment's.
+"""Selection of an HTTP proxy, from an argument or from environment variables.
 
-Source: gRPC *environment_variables* and *G1-http-connect-proxy*; how ``no_proxy`` is read is what Go's ``httpproxy``
-documents, which grpc-go uses.
+Source: gRPC *environment_variables* and *G1-http-connect-proxy*. ``no_proxy`` follows Go's ``httpproxy``, as grpc-go
+does.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 
 ENVIRONMENT: Final = "environment"
-"""What to give for a proxy to leave the choice to the variables of the environment."""
+"""The ``proxy`` value that selects the proxy from environment variables."""
 
 _PROXIES: Final = ("grpc_proxy", "https_proxy", "HTTPS_PROXY")
 _EXCEPTIONS: Final = ("no_grpc_proxy", "no_proxy", "NO_PROXY")
-"""In the order in which they are looked at: the first that is set and not empty counts."""
+"""In order of precedence: the first non-empty variable is used."""
 _DEFAULT_PORT: Final = 80
 _FORM: Final = "http://[user:password@]host[:port]"
 _NAMED: Final = r"(?i)(?:dns|passthrough|https?):|(?:\[[^\]]+\]|[^:/]+)(?::\d+)?\Z"
@@ -35,9 +35,9 @@ _NAMED: Final = r"(?i)(?:dns|passthrough|https?):|(?:\[[^\]]+\]|[^:/]+)(?::\d+)?
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
-    """An HTTP proxy that opens tunnels (RFC 9110 §9.3.6).
+    """An HTTP CONNECT proxy (RFC 9110 §9.3.6).
 
-    ``authorization`` is the value of Proxy-Authorization; no text of this object shows it.
+    ``authorization`` is the Proxy-Authorization value. ``str`` and ``repr`` never show it.
     """
 
     address: TcpAddress
@@ -48,22 +48,20 @@ class Proxy:
 
 
 def choose_proxy(proxy: str | None, target: str, environ: Mapping[str, str]) -> tuple[Proxy, TcpAddress] | None:
-    """Return the proxy for a target and what to ask of it, or None to connect directly.
+    """Return the proxy for a target and the address to tunnel to, or None to connect directly.
 
-    ``proxy`` is a URL, None for none, or :data:`ENVIRONMENT`: that is ``grpc_proxy``, ``https_proxy`` or
-    ``HTTPS_PROXY`` for targets that name a host, but for those in ``no_grpc_proxy``, ``no_proxy`` or ``NO_PROXY``, and
-    but for localhost and loopback addresses. Raises :class:`ConfigurationError` for a URL that is not usable, without
-    its credentials, and for a target that a proxy does not lead to.
+    ``proxy`` is a URL, None, or :data:`ENVIRONMENT`. The latter uses ``grpc_proxy``, ``https_proxy`` or ``HTTPS_PROXY``
+    for host targets, except loopback and those in ``no_grpc_proxy``, ``no_proxy`` or ``NO_PROXY``. Raises
+    :class:`ConfigurationError` for an invalid URL (with credentials redacted) or a Unix socket target.
     """
     if proxy is None:
         return None
-    # Of the variables grpc_proxy comes first, as in gRPC's C core: it is meant for gRPC alone.
     if proxy == ENVIRONMENT:
         return _from_environment(target, environ)
     address = parse_target(target)
     if not isinstance(address, TcpAddress):
-        raise ConfigurationError(f"a proxy leads to hosts, and the target {target!r} is a socket of this machine")
-    return parse_proxy(proxy, "proxy"), _askable(address)
+        raise ConfigurationError(f"the target {target!r} is a Unix socket, which cannot be reached through a proxy")
+    return parse_proxy(proxy, "proxy"), _checked_host(address)
 
 
 def _from_environment(target: str, environ: Mapping[str, str]) -> tuple[Proxy, TcpAddress] | None:
@@ -74,22 +72,22 @@ def _from_environment(target: str, environ: Mapping[str, str]) -> tuple[Proxy, T
     if not isinstance(address, TcpAddress) or _is_local(address.host):
         return None
     exceptions = next((environ[name] for name in _EXCEPTIONS if environ.get(name)), "")
-    return None if bypasses(exceptions, address) else (parse_proxy(environ[name], name), _askable(address))
+    return None if bypasses(exceptions, address) else (parse_proxy(environ[name], name), _checked_host(address))
 
 
-def _askable(address: TcpAddress) -> TcpAddress:
-    """Refuse a host that cannot stand in the request to a proxy."""
+def _checked_host(address: TcpAddress) -> TcpAddress:
+    """Reject a host that cannot appear in a CONNECT request."""
     if not (address.host.isascii() and address.host.isprintable()):
-        raise ConfigurationError(f"the host {address.host!r} cannot be asked of a proxy; it must be printable ASCII")
+        raise ConfigurationError(f"the host {address.host!r} cannot be sent to a proxy; it must be printable ASCII")
     return address
 
 
 def parse_proxy(url: str, name: str) -> Proxy:
-    """Return the proxy that ``url`` names; ``name`` tells where it comes from."""
+    """Parse a proxy URL. ``name`` is the argument or variable that it came from, for errors."""
     shown = f"{name} is {without_credentials(url)!r}"
     parts = _split(url if "://" in url else f"http://{url}", shown)
     if parts.scheme != "http":
-        raise ConfigurationError(f"{shown}; only {_FORM} is supported: the tunnel may carry TLS, the way to it not")
+        raise ConfigurationError(f"{shown}; only {_FORM} is supported: TLS works inside the tunnel, not to the proxy")
     host = parts.hostname or ""
     if not host or not (host.isascii() and host.isprintable()) or parts.path not in ("", "/") or parts.query:
         raise ConfigurationError(f"{shown}; it must be {_FORM}")
@@ -102,13 +100,13 @@ def _split(url: str, shown: str) -> SplitResult:
         parts = urlsplit(url)
         _ = parts.port
     except ValueError:
-        # Not the error's text nor the error itself: they quote the URL.
+        # Drop the original error, which quotes the URL with its credentials.
         raise ConfigurationError(f"{shown}; it must be {_FORM}") from None
     return parts
 
 
 def _authorization(parts: SplitResult, shown: str) -> str | None:
-    """Return the credentials as RFC 7617 writes them."""
+    """Return the URL's credentials as a Basic authorization value (RFC 7617)."""
     if parts.username is None:
         return None
     user, password = unquote(parts.username), unquote(parts.password or "")
@@ -117,15 +115,14 @@ def _authorization(parts: SplitResult, shown: str) -> str | None:
     return "Basic " + b64encode(f"{user}:{password}".encode()).decode()
 
 
-# --- exceptions ----------------------------------------------------------------------------------
+# --- no_proxy ---
 
 
 def bypasses(exceptions: str, address: TcpAddress) -> bool:
-    """Whether a ``no_proxy`` names ``address``.
+    """Return whether the ``no_proxy`` list ``exceptions`` matches ``address``.
 
-    Entries are separated by commas or blanks, and each may end in a port that must be the same: ``*`` for everything,
-    an IP address, a network such as ``10.0.0.0/8``, a domain for itself and all below it, or ``.domain`` and
-    ``*.domain`` for those below it only. Case does not matter; what is none of these matches nothing.
+    Entries are separated by commas or spaces, are case-insensitive and may have a port. Each is ``*``, an IP address, a
+    network such as ``10.0.0.0/8``, a domain with its subdomains, or ``.domain`` or ``*.domain`` for subdomains only.
     """
     host = address.host.partition("%")[0].rstrip(".").lower()
     ip = _ip(host)
@@ -140,7 +137,7 @@ def _matches(entry: str, host: str, ip: _Ip | None, port: int) -> bool:
     name, wanted = _without_port(entry)
     if wanted is not None and wanted != str(port):
         return False
-    # An address is below no domain: "4" must not match 10.0.0.4 by its end.
+    # No suffix matching for IP addresses: "4" must not match 10.0.0.4.
     if ip is not None:
         return _ip(name) == ip
     name = name.rstrip(".").removeprefix("*")
@@ -159,7 +156,7 @@ _Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def _ip(text: str) -> _Ip | None:
-    """Return an address, that of IPv4 where IPv6 maps it."""
+    """Parse an IP address, unwrapping an IPv4-mapped one. None if it is invalid."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -169,7 +166,7 @@ def _ip(text: str) -> _Ip | None:
 
 def _in_network(entry: str, ip: _Ip) -> bool:
     try:
-        # Not strict: 10.1.2.3/8 is what people write, and what Go reads.
+        # Allow host bits, as in 10.1.2.3/8, like Go.
         return ip in ipaddress.ip_network(entry, strict=False)
     except ValueError:
         return False

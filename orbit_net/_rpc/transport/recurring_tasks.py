@@ -1,4 +1,4 @@
-"""Tasks of a connection that end while there is nothing to do, and are begun again."""
+"""Restartable tasks of a connection, which exit while it is dormant."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class RecurringTasks:
-    """Begins tasks among ``tasks`` in the context in which this was made, and not in that of whoever needs them."""
+    """Starts tasks in the context in which this was created, not in that of the call that wakes the connection."""
 
     __slots__ = ("_context", "_tasks")
 
@@ -21,5 +21,5 @@ class RecurringTasks:
         self._context = copy_context()
 
     def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Begin a task, for the first time or again. Does not block."""
+        """Start or restart a task. Does not block."""
         self._context.copy().run(self._tasks.start_soon, task)

@@ -1,4 +1,4 @@
-"""Keeps secrets out of logs and errors, also of the packages beneath us."""
+"""Redaction of credentials in targets, and of header values in hpack's debug log."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 _LOCAL: Final = r"(?i)unix(-abstract)?:(?!//[^/])"
-"""Targets without a host, and so without a user; the name of a socket may have an ``@``."""
+"""Unix socket targets have no userinfo, and their path may contain ``@``."""
 _SCHEME: Final = r"(?i)[a-z][a-z0-9+.-]*://"
 
 
@@ -22,9 +22,9 @@ def quiet_hpack() -> None:
 
 
 def without_credentials(url: str) -> str:
-    """Return a URL or a target with ``***`` in the place of the user and the password, if it can have any.
+    """Return a URL or target with its user and password replaced by ``***``.
 
-    All before the last ``@`` is one: who writes a password as it is may have any character in it.
+    Everything before the last ``@`` is redacted, since an unescaped password may contain any character.
     """
     before, at, host = url.rpartition("@")
     if not at or re.match(_LOCAL, url):

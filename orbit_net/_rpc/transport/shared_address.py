@@ -1,4 +1,4 @@
-"""The sockets by which several processes accept connections at one address."""
+"""Listening sockets that several worker processes share on one address."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ if TYPE_CHECKING:
 
 
 _SPREADS: Final = sys.platform == "linux"
-"""Whether the system shares connections out among the sockets of one port; others give all of them to one socket."""
+"""Whether SO_REUSEPORT balances connections among sockets. Other systems give them all to one socket."""
 
-_AT_ONCE: Final = struct.pack("@ll", 0, 1)
-"""The shortest timeout that there is, as the system wants it."""
+_MIN_TIMEOUT: Final = struct.pack("@ll", 0, 1)
+"""The shortest socket timeout, as a ``struct timeval``."""
 
 _NEIGHBOURS: Final = 3
-"""Processes that stand in for each: not all, for every one of them is woken by each connection."""
+"""How many other workers back up each worker's socket. Not all, since each connection wakes every one of them."""
 
 
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class ProcessSockets:
-    """What one process accepts from: its ``own`` sockets and, when they are slow to, those of a few ``others``."""
+    """The sockets that one worker accepts from: its ``own``, and those of ``others`` that are slow to accept."""
 
     own: list[socket]
     others: list[socket]
@@ -44,10 +44,10 @@ class ProcessSockets:
 
 @set_module("orbit_net.net")
 class SharedAddress:
-    """Each process has sockets of its own, among which Linux shares the connections out evenly (``SO_REUSEPORT``).
+    """The listening sockets of all workers on one address.
 
-    On other systems, and at a Unix socket, all have the same, and whoever is first takes the next connection. All are
-    open here as well: what the system has accepted for a process that ends is not lost.
+    On Linux each worker has its own, balanced by ``SO_REUSEPORT``. On other systems and for Unix sockets, all share the
+    same. The supervisor keeps them open too, so connections queued for a worker that exits are not lost.
     """
 
     def __init__(
@@ -59,8 +59,8 @@ class SharedAddress:
 
     @classmethod
     async def open(cls, address: Address, *, processes: int, backlog: int) -> Self:
-        """Listen on ``address``, which nobody else may do. Raises :class:`ConfigurationError`."""
-        # First alone: two programs that were both told to share the port would each get half of the other's calls.
+        """Listen on ``address``. Raises :class:`ConfigurationError` if it is in use."""
+        # Bind exclusively first, or two programs with SO_REUSEPORT would silently share each other's calls.
         listeners, targets = await listen(address, backlog=backlog)
         sockets = _sockets_of(listeners)
         if not isinstance(address, TcpAddress) or not _SPREADS:
@@ -81,7 +81,7 @@ class SharedAddress:
 
     @property
     def processes(self) -> list[ProcessSockets]:
-        """What each process is given."""
+        """The sockets for each worker."""
         count = len(self._sockets)
         return [ProcessSockets(own, self._others(number, count)) for number, own in enumerate(self._sockets)]
 
@@ -91,7 +91,7 @@ class SharedAddress:
         return [raw for sockets in near if sockets is not own for raw in sockets]
 
     async def aclose(self) -> None:
-        """Close them here. The address is free when the last process has closed its own."""
+        """Close this process's sockets. The address is free once the workers have closed theirs."""
         while self._listeners:
             await self._listeners.pop().aclose()
 
@@ -103,7 +103,7 @@ def _sockets_of(listeners: list[Listener[SocketStream]]) -> list[socket]:
     sockets: list[socket] = [listener.extra(SocketAttribute.raw_socket) for listener in listeners]
     for raw in sockets:
         close_in_child(raw)
-        # Whether a socket blocks is one thing for all processes, and PyPy lets it as soon as one of them gets it. Then
-        # another one, that was about to accept a connection which a third has taken, would wait for the next.
-        raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_RCVTIMEO, _AT_ONCE)
+        # Blocking mode is shared between processes, and PyPy turns it on when it receives a socket. The timeout keeps
+        # accept() from hanging when another worker took the connection first.
+        raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_RCVTIMEO, _MIN_TIMEOUT)
     return sockets

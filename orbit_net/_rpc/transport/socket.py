@@ -1,4 +1,4 @@
-"""Listening sockets and names by anyio, and what is known of the peer. Foreign exceptions end here."""
+"""Listening, name lookup, socket options and peer information. System errors become orbit_net errors here."""
 
 from __future__ import annotations
 
@@ -34,9 +34,10 @@ _log: Final = logging.getLogger("orbit_net.net")
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """The other end of a connection, in the shape of grpclib's; ``certificate`` is None where none was verified.
+    """The remote end of a connection, compatible with grpclib's ``Peer``.
 
-    ``identity`` is what it has proved to be otherwise, by a call of its own; None without.
+    ``certificate`` is its verified TLS certificate, and ``identity`` what it has authenticated as in a call (see
+    ``ServerStream.identify_peer``). Either may be None.
     """
 
     address: tuple[str, int] | str | None
@@ -44,16 +45,16 @@ class Peer:
     identity: Any = None
 
     def addr(self) -> tuple[str, int] | str | None:
-        """Return host and port, a socket path, or None when the byte stream does not say."""
+        """Return the host and port, a socket path, or None if the byte stream has no address."""
         return self.address
 
     def cert(self) -> Mapping[str, Any] | None:
-        """Return what :meth:`ssl.SSLSocket.getpeercert` says; None on plain text, or from a client without one."""
+        """Return the result of :meth:`ssl.SSLSocket.getpeercert`, or None without a verified certificate."""
         return None if self.certificate is None else self.certificate.details
 
     @property
     def host(self) -> str:
-        """What all connections of one machine have in common; empty for byte streams that do not say."""
+        """The peer's IP address or socket path, without a port; empty if it is unknown."""
         return str(self.address[0] if isinstance(self.address, tuple) else self.address or "")
 
     def __str__(self) -> str:
@@ -66,7 +67,7 @@ class Peer:
 
 
 def peer_of(stream: ByteStream) -> Peer:
-    """Return what the stream knows of its other end."""
+    """Return the peer of a byte stream."""
     address = stream.extra(SocketAttribute.remote_address, None)
     certificate = _certificate_of(stream)
     if isinstance(address, (tuple, list)):
@@ -81,21 +82,21 @@ def _certificate_of(stream: ByteStream) -> Certificate | None:
 
 
 _PROBES: Final = 4
-"""Questions of the system's own keepalive that may stay unanswered before the connection is lost."""
+"""Unanswered TCP keepalive probes after which the connection is dropped."""
 
 
 def prepare(stream: ByteStream, *, tcp_keepalive: float | None) -> None:
-    """Do :func:`prepare_socket` with the socket of a stream; no effect on a stream that has none."""
+    """Apply :func:`prepare_socket` to a stream's socket, if it has one."""
     raw = stream.extra(SocketAttribute.raw_socket, None)
     if raw is not None:
         prepare_socket(raw, tcp_keepalive=tcp_keepalive)
 
 
 def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
-    """Set the options of a TCP socket; no effect on any other. Raises :class:`OSError` for one that is gone.
+    """Set TCP_NODELAY and TCP keepalive on a TCP socket. Raises :class:`OSError` if it is disconnected.
 
-    Small frames are sent at once: a call must not wait for Nagle's algorithm. After ``tcp_keepalive`` seconds of
-    silence, and as often again, the system asks whether the other end is there; None leaves the system's setting.
+    ``tcp_keepalive`` is the idle time and the probe interval in seconds; None keeps the system's setting. No effect on
+    other socket families.
     """
     if raw.family not in (_socket.AF_INET, _socket.AF_INET6):
         return
@@ -112,23 +113,20 @@ def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
 
 
 async def end_stream(stream: ByteStream) -> None:
-    """Say that nothing more will be sent, where a byte stream can."""
+    """Half-close a byte stream, if it supports that."""
     send_eof = getattr(stream, "send_eof", None)
     if send_eof is not None:
         await send_eof()
 
 
 async def close_stream(stream: ByteStream, seconds: float) -> None:
-    """Close a byte stream, cancelled or not, within so many seconds.
-
-    What it raises changes nothing, for the connection is over; it may be a user's own, and is logged then.
-    """
+    """Close a byte stream within ``seconds``, shielded from cancellation. Unexpected errors are logged."""
     with anyio.move_on_after(seconds, shield=True):
         try:
             await stream.aclose()
         except LOST:
             return
-        except BaseException as error:  # noqa: BLE001 - the reason is above
+        except BaseException as error:  # noqa: BLE001 - may be a user's byte stream
             reraise_fatal(error)
             _log.exception("closing %s failed", type(stream).__name__)
 
@@ -150,7 +148,7 @@ async def lookup(address: TcpAddress) -> list[TcpAddress]:
         found = await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise ConnectError(f"cannot connect to {address}: {error}") from error
-    # The system has put them in the order of RFC 6724; what is done about the families is up to who asks.
+    # Already sorted by RFC 6724. The caller interleaves the families.
     return [TcpAddress(str(host), int(port)) for *_, (host, port, *_) in found]
 
 
@@ -165,11 +163,10 @@ def _reason(error: OSError) -> str:
 async def listen(
     address: Address, *, backlog: int = 1_024, reuse_port: bool = False
 ) -> tuple[list[Listener[SocketStream]], list[str]]:
-    """Open listeners and return them with the targets that reach them, the chosen port filled in.
+    """Listen on ``address``. Return a listener for each of its IP addresses, and the targets with the actual port.
 
-    A name may stand for several addresses, so there may be several listeners. The file of a socket that nobody listens
-    on is replaced, any other file is not; our own goes when its listener is closed. Raises :class:`ConfigurationError`
-    when the address cannot be bound. ``reuse_port`` lets others listen there that do the same.
+    A stale Unix socket file is replaced, and ours is removed on close. ``reuse_port`` sets SO_REUSEPORT. Raises
+    :class:`ConfigurationError` if the address cannot be bound.
     """
     if reuse_port and isinstance(address, UnixAddress):
         raise ConfigurationError(f"cannot listen on {address} with reuse_port: a Unix socket has no port to share")
@@ -184,25 +181,22 @@ async def listen(
         )
     except OSError as error:
         raise ConfigurationError(f"cannot listen on {address}: {_reason(error)}") from error
-    except ValueError as error:  # text that is no path for the system
+    except ValueError as error:  # an invalid path
         raise ConfigurationError(f"cannot listen on {address}: {error}") from error
     parts: Sequence[Listener[SocketStream]] = getattr(tcp, "listeners", [tcp])
     return list(parts), targets_of(address, parts)
 
 
 async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream]]:
-    """Return listeners for ``sockets`` that listen already, and are closed with them.
-
-    Raises :class:`ConfigurationError` for what is no such socket.
-    """
+    """Wrap listening ``sockets`` in listeners that own them. Raises :class:`ConfigurationError` for other sockets."""
     try:
         return [await SocketListener.from_socket(raw) for raw in sockets]
     except (OSError, TypeError, ValueError) as error:
-        raise ConfigurationError(f"cannot listen by the sockets that were given: {error}") from error
+        raise ConfigurationError(f"cannot listen on the given sockets: {error}") from error
 
 
 def targets_of(address: Address, listeners: Sequence[Listener[SocketStream]]) -> list[str]:
-    """Return the targets that reach what listens on ``address``."""
+    """Return the client targets for the listeners of ``address``."""
     if isinstance(address, UnixAddress):
         return [str(address)]
     bound = [cast("tuple[str, int]", listener.extra(SocketAttribute.local_address)) for listener in listeners]

@@ -1,4 +1,4 @@
-"""A connected socket as a byte stream: no transport of the event loop stands between it and a connection."""
+"""A byte stream directly on a non-blocking socket, bypassing the event loop's transports."""
 
 from __future__ import annotations
 
@@ -21,27 +21,31 @@ if TYPE_CHECKING:
 
 
 class ReadWaiter(Protocol):
-    """What one task at a time asks for the next bytes of a socket that had none."""
+    """Waits for data on an empty socket, for one task at a time."""
 
     def next(self, room: int) -> Awaitable[bytes]:
-        """Wait until there is something, and return at most ``room`` bytes, none at the end; raises OSError.
+        """Wait for data and return at most ``room`` bytes, or ``b""`` at EOF. Raises :class:`OSError`.
 
-        Cancellation loses nothing. A second task is refused with :class:`anyio.BusyResourceError`.
+        Cancellation loses no data. A second concurrent task gets :class:`anyio.BusyResourceError`.
         """
 
     def close(self) -> None:
-        """End the waiting with :class:`anyio.ClosedResourceError`; the socket is about to be closed."""
+        """Fail a pending wait with :class:`anyio.ClosedResourceError`, before the socket is closed."""
 
 
-def arrivals_of(socket: socket) -> ReadWaiter:
-    """Return the waiting for ``socket`` on the event loop that runs."""
+def read_waiter(socket: socket) -> ReadWaiter:
+    """Return the best :class:`ReadWaiter` for the running event loop."""
     loop = running_loop()
-    # Trio has no such method, and asyncio's usual loop on Windows has one that cannot be used.
-    return _Watched(loop, socket) if hasattr(loop, "add_reader") and sys.platform != "win32" else _Awaited(socket)
+    # Trio has no add_reader(), and that of asyncio's default loop on Windows is not implemented.
+    return (
+        _SelectorWaiter(loop, socket)
+        if hasattr(loop, "add_reader") and sys.platform != "win32"
+        else _PortableWaiter(socket)
+    )
 
 
-class _Awaited:
-    """Asks for the next readiness each time: trio, and whatever anyio knows."""
+class _PortableWaiter:
+    """Registers for readability on each wait. Works on any anyio backend."""
 
     __slots__ = ("_socket",)
 
@@ -60,14 +64,13 @@ class _Awaited:
         anyio.notify_closing(self._socket)
 
 
-class _Watched:
-    """Stays with asyncio's selector, which costs two system calls and much else each time that it is asked anew.
+class _SelectorWaiter:
+    """Stays registered with asyncio's selector, which saves two system calls per wait.
 
-    What is readable is read at once, from the loop's callback: else the selector would tell of it again before the task
-    has its turn.
+    It reads in the selector's callback, or the socket would be reported again before the task runs.
     """
 
-    __slots__ = ("_kept", "_loop", "_number", "_room", "_socket", "_waiter", "_watching")
+    __slots__ = ("_kept", "_loop", "_number", "_read_size", "_socket", "_waiter", "_watching")
 
     def __init__(self, loop: Any, socket: socket) -> None:
         self._loop = loop
@@ -75,7 +78,7 @@ class _Watched:
         self._number = socket.fileno()
         self._waiter: Any = None
         self._watching = False
-        self._room = 0
+        self._read_size = 0
         self._kept: bytes | None = None
 
     async def next(self, room: int) -> bytes:
@@ -85,7 +88,7 @@ class _Watched:
             return kept[:room]
         if self._waiter is not None and not self._waiter.done():
             raise anyio.BusyResourceError("reading from")
-        self._room = room
+        self._read_size = room
         waiter = self._waiter = self._loop.create_future()
         if not self._watching:
             self._watching = True
@@ -93,7 +96,7 @@ class _Watched:
         try:
             data: bytes = await waiter
         except BaseException:
-            # Cancelled after the bytes had come, and before this task had its turn.
+            # Cancelled after the read but before this task ran: keep the data.
             if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
                 self._kept = waiter.result()
             raise
@@ -101,12 +104,12 @@ class _Watched:
 
     def _read(self) -> None:
         waiter = self._waiter
-        # Nobody reads at the moment, and the selector would tell of it all the time.
+        # No task is reading: unregister, or the selector would fire on every iteration.
         if waiter is None or waiter.done():
-            self._forget()
+            self._unregister()
             return
         try:
-            data = self._socket.recv(self._room)
+            data = self._socket.recv(self._read_size)
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -114,32 +117,32 @@ class _Watched:
         else:
             waiter.set_result(data)
 
-    def _forget(self) -> None:
+    def _unregister(self) -> None:
         if self._watching:
             self._watching = False
             self._loop.remove_reader(self._number)
 
     def close(self) -> None:
-        self._forget()
+        self._unregister()
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_exception(anyio.ClosedResourceError())
         anyio.notify_closing(self._socket)
 
 
 _CHUNK: Final = 65_536
-_TURN: Final = 1_048_576
-"""Bytes that one direction may move without having waited, before other tasks get a turn."""
-_MOST_PARTS: Final = 64
-"""Pieces of one system call; every system takes some more."""
+_YIELD_AFTER: Final = 1_048_576
+"""Bytes read or written without waiting, after which the task yields to the event loop."""
+_MAX_PARTS: Final = 64
+"""Buffers per ``sendmsg`` call, below every system's IOV_MAX."""
 _SCATTERS: Final = hasattr(_socket.socket, "sendmsg")
 
 
 @set_module("orbit_net.net")
 class SocketStream(abc.SocketStream):
-    """Reads and writes a non-blocking socket, and waits only when that would block.
+    """A byte stream on a non-blocking socket that awaits only when the socket would block.
 
-    One task may receive while another sends. What is sent goes to the system at once; a cancelled :meth:`send` keeps
-    what is left, and so nothing is torn: it leaves with the next one.
+    One task may receive while another sends. A cancelled :meth:`send` keeps its unsent bytes for the next one, so
+    frames are never torn.
     """
 
     def __init__(self, connected: _socket.socket) -> None:
@@ -148,31 +151,30 @@ class SocketStream(abc.SocketStream):
         self._socket = connected
         self._closed = False
         self._is_full = False
-        self._room = _CHUNK
+        self._read_size = _CHUNK
         self._received = self._sent = 0
         self._unsent: list[bytes | memoryview] = []
-        self._arrivals = arrivals_of(connected)
+        self._read_waiter = read_waiter(connected)
 
     async def receive(self, max_bytes: int | None = None) -> bytes:
-        """Return what has arrived, at most ``max_bytes``; raises :class:`anyio.EndOfStream` at the end.
+        """Return up to ``max_bytes`` of received data. Raises :class:`anyio.EndOfStream` at EOF.
 
-        Without ``max_bytes`` there is room for 64 KiB, and for up to 1 MiB while all of that was used.
+        The default size adapts between 64 KiB and 1 MiB.
         """
         if self._closed:
             raise anyio.ClosedResourceError
-        room, data = max_bytes or self._room, None
-        if self._received >= _TURN:
+        room, data = max_bytes or self._read_size, None
+        if self._received >= _YIELD_AFTER:
             self._received = 0
             await anyio.lowlevel.checkpoint()
         try:
             if self._is_full:
                 data = self._receive_now(room)
-            # What came last was less than there was room for: the socket is empty, or as good as. To ask it would be a
-            # system call for nothing; and while this waits, what arrives gathers for one chunk.
+            # After a short read the socket is probably empty: wait instead of wasting a system call.
             if data is None:
-                # Should this be cancelled with bytes in hand, the next one has to get them first, and not newer ones.
+                # If cancelled with data in hand, the next call must get that data before reading the socket.
                 self._is_full, self._received = False, 0
-                data = await self._arrivals.next(room)
+                data = await self._read_waiter.next(room)
         except OSError as error:
             raise self._lost(error) from error
         size = len(data)
@@ -180,11 +182,11 @@ class SocketStream(abc.SocketStream):
             raise anyio.EndOfStream
         self._is_full = size == room
         self._received += size
-        # A large message is on its way: the fewer pieces it comes in, the less each byte costs.
+        # Grow the buffer during a large transfer.
         if self._is_full:
-            self._room = min(2 * room, _TURN)
+            self._read_size = min(2 * room, _YIELD_AFTER)
         elif size < room >> 2:
-            self._room = _CHUNK
+            self._read_size = _CHUNK
         return data
 
     def _receive_now(self, room: int) -> bytes | None:
@@ -194,9 +196,9 @@ class SocketStream(abc.SocketStream):
             return None
 
     def send_now(self, pieces: Sequence[bytes | memoryview]) -> bool:
-        """Send what the system takes at once, in the order given; False where :meth:`flush` has to send the rest.
+        """Send as much as the socket accepts without blocking. Return False if :meth:`flush` must send the rest.
 
-        An error counts as a rest: :meth:`flush` raises it.
+        An error also returns False, and :meth:`flush` raises it.
         """
         unsent = self._unsent
         unsent += pieces
@@ -210,10 +212,10 @@ class SocketStream(abc.SocketStream):
     def _send_some(self, pieces: list[bytes | memoryview]) -> int:
         if len(pieces) == 1 or not _SCATTERS:
             return self._socket.send(pieces[0])
-        return self._socket.sendmsg(pieces if len(pieces) <= _MOST_PARTS else pieces[:_MOST_PARTS])
+        return self._socket.sendmsg(pieces if len(pieces) <= _MAX_PARTS else pieces[:_MAX_PARTS])
 
     def _advance(self, size: int) -> None:
-        """Forget ``size`` bytes that were sent."""
+        """Drop ``size`` sent bytes from the buffer."""
         self._sent += size
         unsent, count = self._unsent, 0
         for piece in unsent:
@@ -226,7 +228,7 @@ class SocketStream(abc.SocketStream):
             unsent[0] = memoryview(unsent[0])[size:]
 
     async def flush(self) -> None:
-        """Send what is left, and raise :class:`anyio.BrokenResourceError` where that cannot be."""
+        """Send the buffered bytes. Raises :class:`anyio.BrokenResourceError` if the connection is lost."""
         while self._unsent:
             if self._closed:
                 raise anyio.ClosedResourceError
@@ -238,35 +240,35 @@ class SocketStream(abc.SocketStream):
                 continue
             except OSError as error:
                 raise self._lost(error) from error
-        if self._sent >= _TURN:
+        if self._sent >= _YIELD_AFTER:
             self._sent = 0
             await anyio.lowlevel.checkpoint()
 
     async def send(self, item: bytes) -> None:
         """Send all of ``item``."""
-        if not self.send_now((item,)) or self._sent >= _TURN:
+        if not self.send_now((item,)) or self._sent >= _YIELD_AFTER:
             await self.flush()
 
     def _lost(self, error: OSError) -> Exception:
         return anyio.ClosedResourceError() if self._closed else anyio.BrokenResourceError(str(error))
 
     async def send_eof(self) -> None:
-        """Close our direction, when all has been sent."""
+        """Flush, then shut down the sending side."""
         await self.flush()
         with suppress(OSError):  # the peer has closed the connection already
             self._socket.shutdown(_socket.SHUT_WR)
 
     async def aclose(self) -> None:
-        """Close the socket; whoever waits for it gets :class:`anyio.ClosedResourceError`."""
+        """Close the socket. Waiting tasks get :class:`anyio.ClosedResourceError`."""
         if not self._closed:
             self._closed = True
-            self._arrivals.close()
+            self._read_waiter.close()
             self._socket.close()
         await anyio.lowlevel.checkpoint()
 
     @property
     def _raw_socket(self) -> _socket.socket:
-        """What anyio makes the attributes of: addresses, ports and the socket itself."""
+        """The socket from which anyio derives the address attributes."""
         return self._socket
 
     def __repr__(self) -> str:

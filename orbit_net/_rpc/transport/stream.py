@@ -1,4 +1,4 @@
-"""One HTTP/2 stream as a call sees it: what arrived, and the two things that a task may wait for."""
+"""One HTTP/2 stream as a call uses it: buffered input, and waiting for messages or send capacity."""
 
 from __future__ import annotations
 
@@ -21,25 +21,27 @@ if TYPE_CHECKING:
 
     from grpclib.const import Status
 
-    from orbit_net._rpc.http2 import Connection as Wire
     from orbit_net._rpc.http2.header_block import Field, HeaderBlock
     from orbit_net._rpc.http2.hpack import HeaderTemplate
-    from orbit_net._rpc.transport.late_answers import LateAnswers
-    from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.writer import Writer
+    from orbit_net._rpc.transport.connection import Connection
 
 
 _BURST: Final = 64
-"""Messages that a loop may take from the buffer before the other tasks get a turn."""
+"""Buffered messages that a task may consume before it yields to the event loop."""
 
 
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why a stream ended before its proper end.
+    """The reason why a stream ended abnormally.
 
-    ``unprocessed``: the peer's application never saw it. ``unsent``: not even its headers left us for the transport.
-    ``error_code`` is that of the RST_STREAM, where one came. ``urgent``: what has arrived is no longer wanted either.
+    Args:
+        status: The status for the call.
+        message: The status message.
+        error_code: The code of the peer's RST_STREAM, if it sent one.
+        unprocessed: The peer's application never saw the request.
+        unsent: Not even the headers were written to the transport.
+        urgent: Discard the messages that are already buffered.
     """
 
     status: Status
@@ -51,25 +53,23 @@ class Failure:
 
 
 class Waiter(Protocol):
-    """What is told that something arrived; an :class:`anyio.Event` is one."""
+    """Something that is notified of arrivals on a stream, such as an :class:`anyio.Event`."""
 
     def set(self) -> None:
-        """Take notice. Called by the connection's reader: it must not block, and not use the connection."""
+        """Notify the waiter. Runs in the connection's reader: it must not block or use the connection."""
 
 
 class StreamWatcher(Protocol):
-    """Who wants to know how calls end: what chooses among connections."""
+    """A listener for the outcome of streams, used by load balancing."""
 
     def released(self, stream: Stream) -> None:
-        """The call of ``stream`` is over; ``trailers`` and ``failure`` say how. Must not block."""
+        """Handle a released stream, whose ``trailers`` and ``failure`` give the outcome. Must not block."""
 
 
 class StreamMeter(Protocol):
-    """Counts bytes: :class:`Meter`, for observers; ``tells`` of each message if they want to know.
+    """Byte counters of a stream. Its methods must not block.
 
-    ``ends``: whether the end of the stream is that of something, so that it is told of it.
-
-    None of it may block.
+    The per-message methods are called only if ``tells`` is set, and :meth:`on_released` only if ``ends`` is.
     """
 
     sent_bytes: int
@@ -81,39 +81,20 @@ class StreamMeter(Protocol):
         """``message`` was queued, and its bytes were counted."""
 
     def on_received(self, message: bytes) -> None:
-        """``message`` was taken, and its bytes were counted."""
+        """``message`` was consumed, and its bytes were counted."""
 
     def on_inflated(self, size: int) -> None:
-        """The message that was taken last has ``size`` bytes without its compression."""
+        """The last consumed message has an uncompressed size of ``size``."""
 
     def on_released(self, stream: Stream) -> None:
-        """The call of ``stream`` is over."""
-
-
-class StreamConnection(Protocol):
-    """What a stream asks of the :class:`orbit_net.net.Connection` that carries it.
-
-    ``peer`` is the other end, ``closed`` whether the connection is over, ``wake_writer()`` to be called when something
-    was queued on the ``wire``.
-    """
-
-    wire: Wire
-    writer: Writer
-    peer: Peer
-    closed: bool
-    wake_writer: Callable[[], None]
-    late_answers: LateAnswers
-
-    def release(self, stream: Stream) -> None:
-        """Forget a stream whose call is over."""
+        """The stream was released."""
 
 
 @set_module("orbit_net.net")
 class Stream:
-    """State that the connection's reader fills and one call consumes.
+    """One HTTP/2 stream: the connection's reader fills it, and one call consumes it.
 
-    Nothing here raises for a failed stream: ``failure`` says so, and the call turns it into its own error. At most one
-    task may wait to receive; any number may wait for room to send.
+    A failed stream sets ``failure`` instead of raising. One task may wait to receive, and any number to send.
     """
 
     __slots__ = (
@@ -133,7 +114,7 @@ class Stream:
         "watcher",
     )
 
-    def __init__(self, connection: StreamConnection, stream_id: int) -> None:
+    def __init__(self, connection: Connection, stream_id: int) -> None:
         self.connection = connection
         self.id = stream_id
         self.headers: HeaderBlock | None = None
@@ -149,36 +130,34 @@ class Stream:
         self._waiter: Waiter | None = None
         self._room: anyio.Event | None = None
 
-    # --- called by the connection's reader -------------------------------------------------------
+    # --- called by the connection's reader ---
 
     def wake(self) -> None:
-        """Let the receiving task look again."""
+        """Wake the receiving task."""
         waiter = self._waiter
         if waiter is not None:
             waiter.set()
 
     def make_room(self) -> None:
-        """Let the sending tasks go on."""
+        """Wake the tasks that wait for send capacity."""
         if self._room is not None:
             self._room.set()
             self._room = None
 
     def _wake_senders(self) -> None:
-        """Let the sending tasks find that it is over."""
+        """Wake all senders, because the stream has ended."""
         self.make_room()
         writer = self.connection.writer
         if writer.send_waiters:
             writer.wake_all(self.id)
 
     def fail(self, failure: Failure) -> None:
-        """End the stream; what arrived before stays readable unless the failure is urgent.
+        """Fail the stream. Buffered messages stay readable unless the failure is urgent.
 
-        A client whose response is complete has nothing left to fail; a server may still have to answer.
+        On a client with a complete response, only an urgent failure has an effect.
         """
         complete = self.ended and self.connection.wire.client
-        # The first failure is the reason; what follows is its consequence. A response that is here in
-        # full is the call's result, even if the connection is lost before the call has looked (gRPC:
-        # trailers end a call, nothing else does).
+        # The first failure wins. A complete response is the call's result, even if the connection is then lost.
         if self.failure is not None or (complete and not failure.urgent):
             return
         self.failure = failure
@@ -189,13 +168,10 @@ class Stream:
         if self.on_failure is not None:
             self.on_failure()
 
-    # --- called by the call ----------------------------------------------------------------------
+    # --- called by the call ---
 
     async def arrival(self) -> None:
-        """Wait until something arrives: a message, headers, the end or a failure; or until the stream is released.
-
-        Cancellation: nothing is lost; the next call waits again.
-        """
+        """Wait for a message, headers, the end, a failure or the stream's release. Cancellation loses nothing."""
         if self._waiter is not None:
             raise LocalProtocolError("another task is already receiving from this call")
         if self.released:
@@ -203,8 +179,7 @@ class Stream:
         connection = self.connection
         if connection.wire.expect_message(self.id):
             connection.wake_writer()
-        # One event a wait, and only where there is nothing to take: a stream
-        # that is read as fast as it comes makes none.
+        # Created only when the task has to wait.
         event = self._waiter = connection.writer.new_event()
         try:
             await event.wait()
@@ -212,22 +187,21 @@ class Stream:
             self._waiter = None
 
     def watch(self, waiter: Waiter | None) -> None:
-        """Tell ``waiter`` of each arrival, or nobody any more; while there is one, no task may wait to receive."""
-        # A hedged call listens to several streams and looks at all of them when one has something.
+        """Notify ``waiter`` of each arrival, or stop with None. No task may wait to receive meanwhile."""
+        # A hedged call waits on several streams with one waiter.
         self._waiter = waiter
 
     async def receive(self) -> bytes | None:
-        """Return the next message, or None when there will be none; look at ``failure`` and ``released`` then.
+        """Return the next message, or None if there will be none; then check ``failure`` and ``released``.
 
-        Returns without waiting when a message is there, and gives other tasks a turn every 64 messages.
+        Returns a buffered message without waiting, but yields to the event loop every 64 messages.
         """
         inbox = self.inbox
         if inbox:
             self._burst += 1
             if self._burst >= _BURST:
                 self._burst = 0
-                # A loop over buffered messages never waits, and would keep every other
-                # task, the connection's reader among them.
+                # A loop over buffered messages would otherwise starve other tasks, including the reader.
                 await anyio.lowlevel.checkpoint()
                 if not inbox:  # an urgent failure came in the meantime
                     return None
@@ -238,13 +212,12 @@ class Stream:
                 await self.arrival()
             self._burst = 0
         message = inbox.popleft()
-        # Here and not on arrival: the window bounds what waits unread (RFC 9113 §5.2),
-        # and so the peer sends as fast as we read.
+        # Return flow-control credit on consumption, not on arrival: that is the backpressure (RFC 9113 §5.2).
         if self.connection.wire.return_credit(self.id, len(message) + PREFIX_SIZE):
             self.connection.wake_writer()
         meter = self.meter
         if meter is not None:
-            # Counted here, and not there: most observers want the sums alone, which then take no call for each message.
+            # Counted inline: most observers want only totals, which then cost no call per message.
             meter.received_bytes += len(message)
             if meter.tells:
                 meter.on_received(message)
@@ -268,34 +241,33 @@ class Stream:
 
     @property
     def crowded(self) -> bool:
-        """Whether so much is queued on the connection that a message has to wait for its :meth:`turn`.
+        """Whether the connection's send queue is full, so that a message must wait for its :meth:`turn`.
 
-        For what a server sends: its replies are many streams that one client may have stopped to read, and the sum of
-        what each may queue knows no bound. A client's requests are bounded by who makes the calls, and wait for
-        :meth:`room` alone.
+        Only servers check this, since a client may stop reading many streams. A client's own requests are bounded by
+        its callers, and wait only for :meth:`room`.
         """
         outbox = self.connection.wire.outbox
         return outbox.data_size >= outbox.high_water
 
     @property
     def queued_bytes(self) -> int:
-        """How much of what was sent on it has not left yet."""
+        """Bytes queued on this stream and not yet written."""
         state = self.connection.wire.streams.get(self.id)
         return 0 if state is None else state.out_size
 
     @property
     def writable(self) -> bool:
-        """Whether our direction is still open; a peer may reset a stream in the very read that brought it."""
+        """Whether the sending side is open. A peer may reset a stream in the same read that opened it."""
         state = self.connection.wire.streams.get(self.id)
         return state is not None and state.send_phase is not Phase.DONE
 
     @property
     def max_header_list(self) -> int | None:
-        """How large a header list may be for the peer, in bytes; None where it has not said."""
+        """The peer's limit for header lists in bytes, or None if it has announced none."""
         return self.connection.wire.peer.max_header_list
 
     def limit_messages(self, size: int) -> bool:
-        """Let no message of more than ``size`` bytes arrive from now on; False if the rest of one is larger already."""
+        """Limit received messages to ``size`` bytes. Return False if a partly received one still needs more."""
         state = self.connection.wire.streams.get(self.id)
         if state is None:
             return True
@@ -303,7 +275,7 @@ class Stream:
         return state.deframer.missing <= size
 
     def count_refusal(self, *, unserved: bool = False) -> None:
-        """Count that a call of a server ends with a status other than OK; ``unserved``: it reached no handler."""
+        """Count a server call that ends with an error status. ``unserved`` means that it reached no handler."""
         wire = self.connection.wire
         wire.counters.refused += 1
         if unserved:
@@ -326,29 +298,25 @@ class Stream:
         self.connection.wake_writer()
 
     async def room(self) -> None:
-        """Wait until the queue has drained below its low-water mark, or nobody wants the rest any more.
+        """Wait until the stream's send queue is below its low-water mark (backpressure).
 
-        That is when the stream has failed or been released, or, for a client, when the response is complete.
+        Also returns if the stream fails or is released, or, on a client, when the response is complete.
         """
         wire = self.connection.wire
-        # A client streams a request of 1 GiB and waits for room. The server answers INVALID_ARGUMENT and reads no more.
-        # No window opens again, so the room would never come: the end of the response has to end the wait.
-        # A server is otherwise: that the request has ended says nothing about who reads the response.
+        # A server that has responded early reads no more, so a client's window would never reopen. On a server, the end
+        # of the request does not affect the response.
         while not (self.failure or self.released or (self.ended and wire.client)) and wire.watch(self.id):
             if self._room is None:
                 self._room = anyio.Event()
             await self._room.wait()
 
     def reset(self, error_code: int) -> None:
-        """Abandon the stream at once."""
+        """Reset the stream with RST_STREAM."""
         self.connection.wire.reset_stream(self.id, error_code)
         self.connection.wake_writer()
 
     def release(self) -> None:
-        """Say that the call is over; the stream is reset if it was still open. May be called more than once.
-
-        Whoever waits for something on it is woken: nothing comes any more.
-        """
+        """Release the stream after its call has ended, resetting it if it is open, and wake its waiters. Idempotent."""
         if not self.released:
             self.released = True
             self.wake()
@@ -360,9 +328,9 @@ class Stream:
                 self.meter.on_released(self)
 
     def abandon(self, on_answer: Callable[[HeaderBlock], None]) -> None:
-        """Release it, and have ``on_answer(trailers)`` called should the peer have answered before it knew of that.
+        """Release the stream, and call ``on_answer(trailers)`` if its response was already in flight.
 
-        The call comes from the connection's reader and must not block.
+        The callback runs in the connection's reader and must not block.
         """
         self.connection.late_answers.add(self, on_answer)
 
@@ -372,7 +340,7 @@ class Stream:
 
 
 def reset_failure(error_code: int) -> Failure:
-    """Return what a RST_STREAM with ``error_code`` means for the call."""
+    """Return the failure for an RST_STREAM with ``error_code``."""
     refused = error_code == ErrorCodes.REFUSED_STREAM
     name = ErrorCodes(error_code).name if error_code in list(ErrorCodes) else hex(error_code)
     return Failure(

@@ -1,8 +1,7 @@
-"""Deadlines of many calls by one task.
+"""The deadlines of many calls, kept in one heap and served by one task.
 
-A cancel scope with a deadline around each operation would cost more than the call's own work, and held between two
-calls of the user it would corrupt the scope stack. So a deadline is an entry in a heap; when it is due, its target's
-``expire()`` is called, which must not block. Nothing of the event loop is armed or disarmed for it.
+A cancel scope per operation would cost more than a small call, and one held between two user calls would corrupt the
+scope stack. When a deadline expires, its target's ``expire()`` is called.
 """
 
 from __future__ import annotations
@@ -24,27 +23,22 @@ if TYPE_CHECKING:
 
 
 class Expiring(Protocol):
-    """What a timer ends."""
+    """The target of a timer."""
 
     def expire(self) -> None:
-        """Take notice that the time is up; called once, from the timer's task."""
+        """Handle the deadline's expiry. Called once, from the timer task; must not block."""
 
 
 Timer: TypeAlias = "list[Any]"
-"""One entry, for :meth:`Timers.cancel`: its time, its place in the order of adding, its target or None.
-
-Lists are compared without a call of Python, objects with an order of their own are not: a heap of those was the dearest
-part of a deadline.
-"""
+"""A heap entry: deadline, sequence number, and target or None. A list, because lists are compared in C."""
 
 
 @set_module("orbit_net.net")
 class Timers:
-    """A heap of timers in the event loop's time, and the task that waits for the first.
+    """A heap of deadlines in event loop time, and the task that expires them.
 
-    :meth:`cancel` takes the target out and leaves the entry to be dropped later. Such entries never outnumber the live
-    ones by more than a constant: the heap is rebuilt then, so adding and cancelling cost O(log n) amortised, and memory
-    follows the calls that are really open.
+    Cancelled entries are removed lazily. The heap is rebuilt when they outnumber the live ones, so adding and
+    cancelling cost amortized O(log n), and memory is proportional to the open calls.
     """
 
     __slots__ = (
@@ -61,11 +55,11 @@ class Timers:
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = anyio.current_time
-        """The event loop's time, which every call with a deadline asks for several times."""
+        """Returns the event loop's time."""
         self.new_scope: Callable[[], anyio.CancelScope] = anyio.CancelScope
-        """Makes a cancel scope, for what has to wait itself."""
+        """Creates a cancel scope."""
         self.new_wakeup: Callable[[], Wakeup] = anyio.Event
-        """Makes what one task waits for. Until :meth:`run`, all three find out anew which event loop runs."""
+        """Creates a single-waiter event. While :meth:`run` runs, these three are the backend's faster native ones."""
         self._backend: Backend | None = None
         self._heap: list[Timer] = []
         self._live = 0
@@ -77,25 +71,25 @@ class Timers:
         return self._live
 
     def add(self, when: float, target: Expiring) -> Timer:
-        """Have ``target.expire()`` called at ``when`` (:attr:`now` plus seconds)."""
+        """Call ``target.expire()`` at the event loop time ``when``."""
         timer = [when, next(self._order), target]
         heappush(self._heap, timer)
         self._live += 1
-        # Most deadlines are later than the one that is waited for: they cost a push and wake nobody.
+        # Most deadlines are later than the earliest one, and need no wake-up.
         if when < self._sleeping_until and self._changed is not None:
             self._changed.set()
         return timer
 
     def check_home(self, kind: str) -> None:
-        """Raise :class:`ConfigurationError` in another event loop, where no time passes for what has these timers."""
+        """Raise :class:`ConfigurationError` if called from another event loop than the one that runs the timers."""
         if self._backend is not None and not self._backend.is_here():
             raise opened_elsewhere(kind)
 
     def cancel(self, timer: Timer) -> None:
-        """Forget a timer; no effect on one that is over."""
+        """Cancel a timer. No effect if it has expired or was cancelled."""
         if timer[2] is None:
             return
-        # To take it out of the middle of a heap costs O(n), and most calls end before their deadline.
+        # Removal from the middle of a heap is O(n), and most calls end before their deadline.
         timer[2] = None
         self._live -= 1
         heap = self._heap

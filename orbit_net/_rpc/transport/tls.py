@@ -43,7 +43,7 @@ def _check_material(given: TlsConfig | TlsMaterial) -> None:
             allowed = "a str" if name == "password" else "a path, or PEM as str or bytes"
             raise ConfigurationError(f"{name} is of type {type(value).__name__}; it must be {allowed}")
     if given.certificate is None and (given.private_key is not None or given.password is not None):
-        raise ConfigurationError("private_key and password are of no use without a certificate")
+        raise ConfigurationError("private_key and password require a certificate")
 
 
 def _repr(given: TlsConfig | TlsMaterial) -> str:
@@ -79,38 +79,31 @@ class TlsMaterial:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """Certificates and checks of a channel or a server; one object may serve both, as in a node that is both.
+    """The TLS configuration of a channel or a server. One object may serve both.
 
-    ``certificate``, ``private_key`` and ``ca`` are each the path of a PEM file, or the PEM itself as bytes or str.
-
-    ``certificate`` is our own certificate and then its intermediates, ``private_key`` its key (without it, the key is
-    looked for in ``certificate``), ``password`` that of an encrypted key. A server needs a certificate; a channel only
-    where the server asks for one (mTLS).
-
-    ``ca`` has the trust anchors: roots, intermediates or the peer's own certificate. A channel without it trusts the
-    file that ``GRPC_DEFAULT_SSL_ROOTS_FILE_PATH`` names instead of the system's roots, if it is set.
-    A server that verifies clients must
-    have it, since anyone can get a certificate from a public authority.
-
-    ``provider`` rotates certificates that are not in files. It is a plain function that returns the current
-    :class:`TlsMaterial`, or None for no change. It is called when the channel or server is made, by ``reload()``, and
-    in a worker thread at each poll. If it fails at a poll, a warning is logged and the old certificates stay in use.
-
-    ``client_verification`` is for servers: ``"none"`` asks clients for no certificate, ``"optional"`` checks the one
-    that a client has, ``"required"`` turns away a client that has none.
-
-    ``server_name`` is for channels: the name to ask for (SNI) and to find in the server's certificate, and the
-    ``:authority`` of calls, instead of the host of the target. A port or a trailing dot counts only for ``:authority``.
-
-    ``minimum_version`` is ``"1.2"``, the least that HTTP/2 allows (RFC 9113 §9.2), or ``"1.3"``. ALPN ``h2`` is always
-    offered and required (RFC 9113 §3.3); compression and renegotiation are off, and TLS 1.2 is limited to ciphers with
+    ``certificate``, ``private_key`` and ``ca`` are each the path of a PEM file, or the PEM itself as bytes or str. ALPN
+    ``h2`` is required (RFC 9113 §3.3). Compression and renegotiation are off, and TLS 1.2 is limited to ciphers with
     forward secrecy and authenticated encryption (RFC 9113 §9.2.2).
 
-    The files are read when the channel or server is made. They and the provider are polled every ``poll_interval``
-    seconds (5 by default; 0: before each handshake; None: only on ``reload()``). New handshakes use the new
-    certificates, and open connections are not affected.
+    Args:
+        certificate: Our certificate, followed by its intermediates. Required for servers, and for clients with mTLS.
+        private_key: Its key, if that is not in ``certificate``.
+        password: The password of an encrypted key.
+        ca: The trust anchors: roots, intermediates or the peer's own certificate. Required for a server that verifies
+            clients. A channel defaults to the file in ``GRPC_DEFAULT_SSL_ROOTS_FILE_PATH``, or else the system's roots.
+        provider: A plain function that returns the current :class:`TlsMaterial`, or None for no change. It is called on
+            creation, by ``reload()``, and in a worker thread at each poll. If a poll fails, a warning is logged and the
+            old certificates stay in use.
+        client_verification: For servers. ``"none"`` requests no client certificate, ``"optional"`` verifies one if it
+            is sent, and ``"required"`` rejects clients without one.
+        server_name: For channels. Replaces the target's host for SNI, certificate verification and ``:authority``. A
+            port or trailing dot applies only to ``:authority``.
+        minimum_version: ``"1.2"``, the lowest that HTTP/2 allows (RFC 9113 §9.2), or ``"1.3"``.
+        poll_interval: Seconds between checks of the files and the provider; 0 for before each handshake, None for only
+            on ``reload()``. New certificates apply to new handshakes.
 
-    Raises :class:`ConfigurationError` for invalid values.
+    Raises:
+        ConfigurationError: A value is invalid.
     """
 
     _holds_secrets: ClassVar[bool] = True
@@ -143,7 +136,7 @@ class TlsConfig:
 
     @property
     def files(self) -> tuple[File, ...]:
-        """The files that this names."""
+        """The paths of the configured certificate, key and CA files."""
         return tuple(file for file in map(file_of, (self.certificate, self.private_key, self.ca)) if file is not None)
 
     def __repr__(self) -> str:
@@ -159,17 +152,15 @@ Given = TypeVar("Given")
 
 
 def tls_for(target: str, tls: Given | None) -> Given | TlsConfig | None:
-    """Return what to use for a target: ``https://`` means TLS, ``http://`` forbids it, any other form leaves it open.
+    """Return the TLS configuration for a target: ``https://`` implies TLS and ``http://`` forbids it.
 
-    ``tls`` is a :class:`TlsConfig`, or what was made of one.
-
-    Raises :class:`ConfigurationError` for a contradiction.
+    ``tls`` is a :class:`TlsConfig` or credentials made from one. Raises :class:`ConfigurationError` on a conflict.
     """
     scheme, rest = split_scheme(target)
-    # ``https:8080`` is a host that is called https, and its port.
+    # ``https:8080`` is a host named https, with a port.
     if not rest.startswith("//"):
         return tls
     if scheme == "http" and tls is not None:
         shown = without_credentials(target)
-        raise ConfigurationError(f"the target {shown!r} asks for plain text, and tls is given: use https://")
+        raise ConfigurationError(f"the target {shown!r} requires plaintext, but tls is given: use https://")
     return TlsConfig() if scheme == "https" and tls is None else tls

@@ -1,8 +1,7 @@
-"""TLS over any byte stream, by the standard library's engine.
+"""TLS over any byte stream, on :class:`ssl.SSLObject`, with readable handshake errors.
 
-anyio's own TLS stream drops the alert that says why a handshake failed, writes from the reading side, and hides the
-first bytes of a peer that does not speak TLS. So this is the same engine with a pump of ours: the reader only reads,
-the writer only writes.
+anyio's TLS stream is not used because it drops the alert of a failed handshake, writes from the reading side, and hides
+the first bytes of a peer that does not use TLS.
 """
 
 from __future__ import annotations
@@ -27,20 +26,19 @@ if TYPE_CHECKING:
 
 
 _LEAVES_ERRORS: Final = sys.implementation.name == "pypy"
-"""PyPy reads an error of OpenSSL and leaves it in the queue of the thread, where the next engine takes it for its own:
-whoever fails a handshake, or just goes away, would end the connections of others."""
+"""PyPy leaves errors in OpenSSL's per-thread queue, where one connection's failure would fail the next one's I/O."""
 
 
 def new_engine(
     context: ssl.SSLContext, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *, host: str | None
 ) -> ssl.SSLObject:
-    """Return an engine between two buffers: a client's for ``host``, a server's for None."""
+    """Return an SSL object on two memory buffers: a client for ``host``, or a server if it is None."""
     engine = context.wrap_bio(incoming, outgoing, server_side=host is None, server_hostname=host)
-    return cast("ssl.SSLObject", _Tidy(engine, context)) if _LEAVES_ERRORS else engine
+    return cast("ssl.SSLObject", _ErrorClearing(engine, context)) if _LEAVES_ERRORS else engine
 
 
-class _Tidy:
-    """An engine that leaves no error behind."""
+class _ErrorClearing:
+    """Wraps an SSL object and clears OpenSSL's error queue after each failure."""
 
     def __init__(self, engine: ssl.SSLObject, context: ssl.SSLContext) -> None:
         self._engine = engine
@@ -52,8 +50,8 @@ class _Tidy:
     def do_handshake(self) -> None:
         self._run(self._engine.do_handshake)
 
-    def read(self, most: int) -> bytes:
-        return cast("bytes", self._run(self._engine.read, most))
+    def read(self, limit: int) -> bytes:
+        return cast("bytes", self._run(self._engine.read, limit))
 
     def write(self, data: bytes) -> int:
         return cast("int", self._run(self._engine.write, data))
@@ -65,9 +63,9 @@ class _Tidy:
         try:
             return step(*arguments)
         except ssl.SSLWantReadError:
-            raise  # no error, and the usual one
+            raise  # the common case, and not an error
         except ssl.SSLError:
-            # Nothing else in reach of Python empties the queue than an engine that is made.
+            # Creating an SSL object is the only way to clear the queue from Python.
             server = self._engine.server_side
             self._context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server, None if server else "localhost")
             raise
@@ -77,14 +75,14 @@ _VERIFICATION: Final = {
     2: "is signed by an unknown authority (CA)",
     9: "is not valid yet",
     10: "has expired",
-    18: "is signed by itself, and not by a known authority (CA)",
+    18: "is self-signed, and not signed by a known authority (CA)",
     19: "is signed by an unknown authority (CA)",
     20: "is signed by an unknown authority (CA)",
     21: "is signed by an unknown authority (CA)",
     23: "is revoked",
-    24: "is signed by a certificate that is no authority (CA)",
+    24: "is signed by a certificate that is not an authority (CA)",
     26: "is not made for this purpose",
-    79: "is signed by a certificate that is no authority (CA)",
+    79: "is signed by a certificate that is not an authority (CA)",
 }
 """OpenSSL's X509_V_ERR codes."""
 
@@ -98,11 +96,18 @@ _REFUSED_CERTIFICATE: Final = {
     "DECRYPT_ERROR": "its signature does not fit",
     "ACCESS_DENIED": "it gives no access",
 }
-"""Alerts about the certificate of the side that receives them."""
+"""Alerts by which the peer rejects our certificate."""
 
 
 def explain(error: ssl.SSLError, *, server: bool, host: str | None = None, has_certificate: bool = True) -> str:
-    """Say which check failed; ``server`` tells our side, ``host`` the name that the server should have."""
+    """Describe a TLS failure.
+
+    Args:
+        error: OpenSSL's error.
+        server: Whether we are the server.
+        host: The name that the server's certificate should have.
+        has_certificate: Whether we have a certificate to present.
+    """
     peer = "client" if server else "server"
     if isinstance(error, ssl.SSLCertVerificationError):
         return _verification(error, peer, host)
@@ -112,7 +117,7 @@ def explain(error: ssl.SSLError, *, server: bool, host: str | None = None, has_c
     alert = reason.partition("ALERT_")[2]
     if alert in _REFUSED_CERTIFICATE:
         return f"the {peer} refused our certificate: {_REFUSED_CERTIFICATE[alert]}"
-    # An alert is what the peer has found; without one, the reason is what OpenSSL has found here.
+    # An alert comes from the peer. Without one, the reason is a local finding of OpenSSL.
     match alert or reason:
         case "CERTIFICATE_REQUIRED":
             return _required(has_certificate)
@@ -149,19 +154,18 @@ def _verification(error: ssl.SSLCertVerificationError, peer: str, host: str | No
 
 _CHUNK: Final = 65_536
 _LINGER: Final = 1.0
-"""Seconds in which a peer that is turned away may read why; a socket that is closed at once is reset."""
+"""Seconds for a rejected peer to read our alert. Closing immediately would reset the connection."""
 _ALERT: Final = b"\x15\x03\x03\x00\x02\x02\x0a"
-"""A fatal alert, unexpected_message, in the clear: tells a plain-text client that this is TLS."""
+"""An unencrypted fatal alert (unexpected_message), by which a plaintext client can recognize a TLS server."""
 
 
 @set_module("orbit_net.net")
 class TlsStream(ByteStream):
-    """A byte stream that is encrypted; :meth:`handshake` comes first.
+    """A TLS byte stream over another byte stream. Call :meth:`handshake` first.
 
-    One task may receive while another sends. A peer that closes without a closing alert has closed all the same: what
-    HTTP/2 carries tells by itself whether it is complete. What the reading side provokes (an answer to a KeyUpdate)
-    leaves with the next bytes that are sent, as RFC 8446 §4.6.3 allows. Over a socket of ours it has :meth:`flush` and
-    ``send_now`` as that has.
+    One task may receive while another sends. EOF without close_notify counts as a normal close, since HTTP/2 detects
+    truncation itself. Records that a read provokes (the response to a KeyUpdate) go out with the next write, as RFC
+    8446 §4.6.3 allows. Over a :class:`SocketStream` it also has ``send_now`` and :meth:`flush`.
     """
 
     _socket: SocketStream
@@ -182,23 +186,23 @@ class TlsStream(ByteStream):
         self._server = host is None
         self._host = host
         self._has_certificate = has_certificate
-        self._agreeable = ("h2",) if needs_alpn else ("h2", None)
+        self._allowed_alpn = ("h2",) if needs_alpn else ("h2", None)
         self._closing = False
         self._peer_seen = False
         self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)
         self._unsent: ssl.SSLError | None = None
         self._unread: ssl.SSLError | None = None
-        # What a stream of a user's does not offer cannot be offered over it either.
+        # Only our own socket stream supports non-blocking sends.
         if isinstance(transport, SocketStream):
             self._socket = transport
             self.send_now = self._send_now
 
-    # --- the handshake ---------------------------------------------------------------------------
+    # --- the handshake ---
 
     async def handshake(self) -> None:
-        """Agree with the peer; raises :class:`ConnectError` that says which check failed, the transport closed then.
+        """Perform the TLS handshake. Raises :class:`ConnectError` with the check that failed.
 
-        Cancellation closes the transport too.
+        Failure or cancellation closes the transport.
         """
         try:
             await self._handshake()
@@ -208,19 +212,19 @@ class TlsStream(ByteStream):
 
     async def _handshake(self) -> None:
         try:
-            await self._agree()
+            await self._negotiate()
         except ssl.SSLError as error:
-            await self._turn_away(self._outgoing.read())
+            await self._reject(self._outgoing.read())
             raise ConnectError(self._explain(error)) from error
         except LOST as error:
             raise ConnectError(f"the TLS handshake broke off: {describe_loss(error)}") from error
         # RFC 9113 §3.2: HTTP/2 over TLS needs ALPN. A peer that did not agree to it would speak HTTP/1.1 next.
-        if self._ssl.selected_alpn_protocol() not in self._agreeable:
+        if self._ssl.selected_alpn_protocol() not in self._allowed_alpn:
             peer = "client" if self._server else "server"
-            await self._turn_away(self._close_alert())
+            await self._reject(self._close_alert())
             raise ConnectError(f"the {peer} does not speak HTTP/2 on this port: it did not agree to ALPN h2")
 
-    async def _agree(self) -> None:
+    async def _negotiate(self) -> None:
         begun = False
         while True:
             try:
@@ -236,22 +240,21 @@ class TlsStream(ByteStream):
             except anyio.EndOfStream:
                 self._incoming.write_eof()
                 continue
-            # A person has forgotten tls= on one side, and this is the error that they read.
+            # Most likely tls= is missing on one side.
             if not begun and not is_tls(data):
-                await self._turn_away(_ALERT if self._server else b"")
+                await self._reject(_ALERT if self._server else b"")
                 raise ConnectError(describe_plain_client(data) if self._server else describe_plain_server(data))
             begun = True
             self._incoming.write(data)
 
-    async def _turn_away(self, last_words: bytes) -> None:
-        """Say why, and give the peer time to read it."""
+    async def _reject(self, alert: bytes) -> None:
+        """Send an alert, and give the peer time to read it."""
         with anyio.move_on_after(_LINGER):
             try:
-                if last_words:
-                    await self._transport.send(last_words)
+                if alert:
+                    await self._transport.send(alert)
                 await self._transport.send_eof()
-                # The peer may still be sending: a socket closed with unread bytes is
-                # reset, and the reset overtakes the alert.
+                # Closing with unread data would send a TCP reset, which can overtake the alert.
                 while self._server:
                     await self._transport.receive(_CHUNK)
             except (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError):
@@ -260,19 +263,19 @@ class TlsStream(ByteStream):
     def _explain(self, error: ssl.SSLError) -> str:
         return explain(error, server=self._server, host=self._host, has_certificate=self._has_certificate)
 
-    # --- the stream ------------------------------------------------------------------------------
+    # --- the stream ---
 
     async def receive(self, max_bytes: int = _CHUNK) -> bytes:
-        """Return what was decrypted; raises :class:`anyio.EndOfStream` at the end.
+        """Return decrypted data. Raises :class:`anyio.EndOfStream` at EOF.
 
-        Raises :class:`anyio.BrokenResourceError` with the reason when the peer ends TLS: in TLS 1.3 a server that does
-        not accept the client's certificate says so only here.
+        Raises :class:`anyio.BrokenResourceError` with the reason on a TLS alert. In TLS 1.3, that is where a client
+        learns that its certificate was rejected.
         """
         while True:
             if not self._closing:
                 try:
                     data = self._decrypt(max_bytes)
-                # The rest of the record is still on its way.
+                # The record is incomplete.
                 except ssl.SSLWantReadError:
                     pass
                 except ssl.SSLEOFError:
@@ -301,21 +304,21 @@ class TlsStream(ByteStream):
         guess = "have refused our certificate" if self._has_certificate else "require a client certificate"
         raise anyio.BrokenResourceError(f"the server closed the connection after the TLS handshake; it may {guess}")
 
-    def _decrypt(self, most: int) -> bytes:
-        """Return what is in the records that have arrived: the engine gives them one by one, 16 KiB at most."""
+    def _decrypt(self, limit: int) -> bytes:
+        """Decrypt all complete records, up to ``limit`` bytes. OpenSSL returns one record (16 KiB) per read."""
         if self._unread is not None:
             raise self._unread
-        data = self._ssl.read(most)
+        data = self._ssl.read(limit)
         if not self._incoming.pending or not data:
             return data
         parts, size = [data], len(data)
-        while self._incoming.pending and size < most:
+        while self._incoming.pending and size < limit:
             try:
-                data = self._ssl.read(most - size)
+                data = self._ssl.read(limit - size)
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLError as error:
-                self._unread = error  # what came before it is good
+                self._unread = error  # return the good data first
                 break
             if not data:
                 break
@@ -338,9 +341,9 @@ class TlsStream(ByteStream):
         await self._socket.flush()
 
     async def send(self, item: bytes) -> None:
-        """Encrypt and send; only one task may, and a cancelled one leaves the stream unusable."""
+        """Encrypt and send. Only one task may send, and cancellation leaves the stream unusable."""
         try:
-            self._ssl.write(item)  # all of it: a memory BIO has no end
+            self._ssl.write(item)  # never partial: a memory BIO is unbounded
         except ssl.SSLError as error:
             raise anyio.BrokenResourceError(self._explain(error)) from error
         await self._transport.send(self._outgoing.read())
@@ -351,25 +354,25 @@ class TlsStream(ByteStream):
 
     def _close_alert(self) -> bytes:
         self._closing = True
-        with suppress(ssl.SSLError):  # it wants the peer's closing alert too, for which nobody waits
+        with suppress(ssl.SSLError):  # unwrap() also wants the peer's close_notify, which we do not wait for
             self._ssl.unwrap()
         return self._outgoing.read()
 
     async def send_eof(self) -> None:
-        """Send the closing alert and close our direction; what still comes in is read and dropped."""
+        """Send close_notify and shut down the sending side. Further input is discarded."""
         alert = self._close_alert()
         if alert:
             await self._transport.send(alert)
         await self._transport.send_eof()
 
     async def aclose(self) -> None:
-        """Close the transport; :meth:`send_eof` before it is the polite way."""
+        """Close the transport. Call :meth:`send_eof` first for a graceful close."""
         self._closing = True
         await self._transport.aclose()
 
     @property
     def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
-        """Those of the transport, and anyio's for TLS."""
+        """The transport's attributes, and anyio's TLS attributes."""
         engine = self._ssl
         return {
             **self._transport.extra_attributes,

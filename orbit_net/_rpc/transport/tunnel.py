@@ -1,7 +1,4 @@
-"""A connection through an HTTP proxy: the CONNECT request, its answer, and not a byte more.
-
-Source: RFC 9110 §9.3.6, RFC 9112 §4.
-"""
+"""Tunnelling through an HTTP proxy with CONNECT (RFC 9110 §9.3.6, RFC 9112 §4)."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ if TYPE_CHECKING:
 
 
 _LONGEST: Final = 16_384
-"""Bytes that the answer of a proxy may have, up to the end of its headers."""
+"""The size limit in bytes of a proxy's response head."""
 _CHUNK: Final = 4_096
 _SHOWN: Final = 120
 _END: Final = re.compile(rb"\r?\n\r?\n")
@@ -35,17 +32,17 @@ _BEGINNING: Final = b"HTTP/1."
 
 
 def proxy_for(target: str, proxy: str | None) -> bool:
-    """Whether a proxy leads to ``target``; raises :class:`ConfigurationError` as :func:`tunnel_for` does."""
+    """Return whether ``target`` is reached through a proxy. Raises like :func:`tunnel_for`."""
     return choose_proxy(proxy, target, os.environ) is not None
 
 
 def tunnel_for(
     target: str, proxy: str | None, *, timeout: float, tcp_keepalive: float | None = None
 ) -> Callable[[], Awaitable[ByteStream]] | None:
-    """Return what opens a stream to ``target`` through the proxy that ``proxy`` leads to; None to connect directly.
+    """Return a function that connects to ``target`` through its proxy, or None to connect directly.
 
-    See :func:`choose_proxy`. Of the ``timeout`` for an attempt a proxy has the half, so that an
-    error that names the proxy comes before one that does not.
+    See :func:`choose_proxy`. The proxy gets half of the attempt's ``timeout``, so that its timeout error, which names
+    the proxy, comes first.
     """
     chosen = choose_proxy(proxy, target, os.environ)
     if chosen is None:
@@ -56,10 +53,10 @@ def tunnel_for(
 async def connect_through(
     proxy: Proxy, address: TcpAddress, *, timeout: float, tcp_keepalive: float | None = None
 ) -> ByteStream:
-    """Open a stream to ``address``, whose name the proxy looks up, through a tunnel of ``proxy``.
+    """Open a tunnel to ``address`` through ``proxy``, which resolves the name.
 
-    The proxy must have answered within ``timeout`` seconds. Raises :class:`ConnectError`, which says which proxy it was
-    and what it answered. Cancellation closes what was opened.
+    Raises :class:`ConnectError` with the proxy and its response, or after ``timeout`` seconds. Cancellation closes the
+    connection.
     """
     stream: ByteStream | None = None
     try:
@@ -68,22 +65,22 @@ async def connect_through(
             rest = await _open(stream, proxy, address)
     except BaseException as error:
         if stream is not None:
-            # A proxy that does not answer would not take part in a close in good order either.
+            # An unresponsive proxy would not complete a graceful close either.
             await anyio.aclose_forcefully(stream)
         reason = _reason(error, timeout)
         if reason is None:
             raise
-        raise ConnectError(f"no way to {address} through the proxy {proxy}: {reason}") from error.__cause__
-    return _Begun(stream, rest) if rest else stream
+        raise ConnectError(f"cannot connect to {address} through the proxy {proxy}: {reason}") from error.__cause__
+    return _Prefixed(stream, rest) if rest else stream
 
 
-class _Refusal(Exception):
-    """The proxy gave no tunnel."""
+class _TunnelError(Exception):
+    """The proxy did not open a tunnel."""
 
 
 def _reason(error: BaseException, timeout: float) -> str | None:
     match error:
-        case _Refusal() | ConnectError():
+        case _TunnelError() | ConnectError():
             return str(error)
         case TimeoutError():
             return f"it did not answer within {timeout:g} s"
@@ -93,27 +90,26 @@ def _reason(error: BaseException, timeout: float) -> str | None:
 
 
 async def _open(stream: ByteStream, proxy: Proxy, address: TcpAddress) -> bytes:
-    """Ask for the tunnel, and return what was read beyond the answer: that is the stream's."""
+    """Send CONNECT and read the response. Return any bytes after it, which belong to the tunnel."""
     await stream.send(_request(proxy, address))
     answer = b""
     while True:
         end = _END.search(answer)
         if end is None:
-            # Looked at with the first bytes: what speaks another protocol there
-            # may never send the end that is waited for.
-            if not _begins_well(answer):
-                raise _Refusal(f"it does not speak HTTP: it said {_text(answer)}")
+            # Check the first bytes early: another protocol may never send a blank line.
+            if not _looks_like_http(answer):
+                raise _TunnelError(f"it does not speak HTTP: it said {_text(answer)}")
             if len(answer) > _LONGEST:
-                raise _Refusal(f"its answer has more than {_LONGEST} bytes of headers")
+                raise _TunnelError(f"its answer has more than {_LONGEST} bytes of headers")
             answer += await stream.receive(_CHUNK)
             continue
         status = _STATUS.match(answer)
         if status is None:
-            raise _Refusal(f"it does not speak HTTP: it said {_text(answer)}")
+            raise _TunnelError(f"it does not speak HTTP: it said {_text(answer)}")
         if status[1].startswith(b"2"):
             return answer[end.end() :]
         if not status[1].startswith(b"1"):
-            raise _Refusal(f"it answered {_text(answer)}{_advice(status[1], proxy)}")
+            raise _TunnelError(f"it answered {_text(answer)}{_advice(status[1], proxy)}")
         answer = answer[end.end() :]  # an interim response, RFC 9110 §15.2
 
 
@@ -124,12 +120,12 @@ def _request(proxy: Proxy, address: TcpAddress) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode()
 
 
-def _begins_well(answer: bytes) -> bool:
+def _looks_like_http(answer: bytes) -> bool:
     return answer.startswith(_BEGINNING) or _BEGINNING.startswith(answer)
 
 
 def _text(answer: bytes) -> str:
-    """Return the first line for an error, whatever is in it."""
+    """Return the response's first line, escaped and truncated, for an error message."""
     line = answer.split(b"\n", 1)[0].rstrip(b"\r")
     return repr(line[:_SHOWN].decode("latin-1")) + ("…" if len(line) > _SHOWN else "")
 
@@ -140,8 +136,8 @@ def _advice(status: bytes, proxy: Proxy) -> str:
     return ": it does not accept the credentials" if proxy.authorization else ": it wants credentials in its URL"
 
 
-class _Begun(ByteStream):
-    """A stream of which the first bytes were read already."""
+class _Prefixed(ByteStream):
+    """A byte stream whose first bytes were already read."""
 
     def __init__(self, stream: ByteStream, early: bytes) -> None:
         self._stream = stream

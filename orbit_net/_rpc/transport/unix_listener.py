@@ -1,4 +1,4 @@
-"""Listening on a Unix socket: a live one is never taken from its server, a dead one is replaced, our own is removed."""
+"""Listening on a Unix socket path: replaces a stale socket file, never a live one, and removes its own on close."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _PAUSE: Final = 0.005
 
 @set_module("orbit_net.net")
 class UnixListener(Listener[SocketStream]):
-    """A listener of anyio whose file goes when it is closed, if the file is still that of its socket."""
+    """A Unix socket listener that removes its file on close, unless another socket has replaced it."""
 
     def __init__(self, listener: SocketListener, path: str) -> None:
         self._listener = listener
@@ -44,10 +44,10 @@ class UnixListener(Listener[SocketStream]):
         await self._listener.serve(handler, task_group)
 
     def unlink(self) -> None:
-        """Remove the file: nobody connects any more. Does not wait.
+        """Remove the socket file. Does not wait.
 
-        To be done before the socket is closed: while it is open no other file can have its inode, and no other server
-        takes its path.
+        Call it before closing the socket: until then, no other file can reuse its inode and no other server takes the
+        path.
         """
         file, self._file = self._file, None
         if file is not None and self._owner == os.getpid() and _identity(self._path) == file:
@@ -61,41 +61,37 @@ class UnixListener(Listener[SocketStream]):
 
     @property
     def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
-        """Those of the listener itself."""
+        """The attributes of the wrapped listener."""
         return self._listener.extra_attributes
 
 
 async def listen_unix(path: str, *, backlog: int) -> Listener[SocketStream]:
-    """Listen on a path, or on an abstract name; raises :class:`OSError` with EADDRINUSE for a path that is taken.
-
-    Cancellation: nothing listens.
-    """
+    """Listen on a path or an abstract name. Raises :class:`OSError` (EADDRINUSE) if the path is in use."""
     if path.startswith("\0"):
         return await anyio.create_unix_listener(path, backlog=backlog)
-    #     A finds a dead socket …  removes it, binds
-    #     B finds the same …                          removes A's, binds: A listens where nobody comes
-    #
-    async with _alone(path):
+    # Without the lock, two servers could both find a stale socket, and the second would remove the first one's new
+    # file.
+    async with _directory_lock(path):
         _check(path)
         return UnixListener(await anyio.create_unix_listener(path, backlog=backlog), path)
 
 
 def _check(path: str) -> None:
-    """Raise :class:`OSError` unless there is nothing, or a socket that nobody listens on: anyio replaces that."""
+    """Raise :class:`OSError` unless the path is free or a stale socket, which anyio replaces."""
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
-            raise OSError(errno.EADDRINUSE, "there is a file that is no socket")
+            raise OSError(errno.EADDRINUSE, "the path exists and is not a socket")
         if _is_live(path):
             raise OSError(errno.EADDRINUSE, "it is in use: a server listens there")
     except FileNotFoundError:
         if os.path.islink(path):
-            raise OSError(errno.EADDRINUSE, "there is a link to nowhere") from None
+            raise OSError(errno.EADDRINUSE, "the path is a dangling symbolic link") from None
 
 
 def _is_live(path: str) -> bool:
-    """Whether anybody listens on a socket: only a refusal says that nobody does."""
+    """Return whether a server listens on the socket. Only ECONNREFUSED proves that none does."""
     with _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM) as probe:
-        probe.setblocking(False)  # a server whose backlog is full is there, and would let us wait
+        probe.setblocking(False)  # a full backlog would block the probe
         try:
             probe.connect(path)
         except FileNotFoundError:
@@ -106,11 +102,8 @@ def _is_live(path: str) -> bool:
 
 
 @asynccontextmanager
-async def _alone(path: str) -> AsyncIterator[None]:
-    """Hold a lock on the folder: of two servers that find a dead socket, the second must find the first one's.
-
-    Where folders cannot be locked, or somebody else keeps the lock, it goes without.
-    """
+async def _directory_lock(path: str) -> AsyncIterator[None]:
+    """Hold an exclusive lock on the socket's directory, or proceed without it if it cannot be had in time."""
     try:
         import fcntl  # noqa: PLC0415 - not on every system
 
@@ -124,7 +117,7 @@ async def _alone(path: str) -> AsyncIterator[None]:
                 try:
                     fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
-                    await anyio.sleep(_PAUSE)  # not in a thread: all of them might wait for the one that holds it
+                    await anyio.sleep(_PAUSE)  # polled: blocked worker threads could starve the lock's holder
                 except OSError:
                     break
                 else:

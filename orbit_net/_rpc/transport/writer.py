@@ -1,13 +1,13 @@
-"""What writes to a connection's byte stream; everybody else only queues.
+"""The only writer of a connection's byte stream. Calls just queue frames.
 
-That is one task, which takes all that was queued since it last looked. While little goes on, what was queued leaves
-from where it was queued, by one system call that cannot wait and so cannot be torn; what does not fit is the task's.
+One task writes everything queued since its last write. On a quiet connection, frames are instead written inline with
+one non-blocking system call, and the task sends any remainder.
 """
 
 from __future__ import annotations
 
 from time import time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -21,21 +21,15 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.http2 import Connection as Wire
+    from orbit_net._rpc.transport.stream import Stream
 
 
-_FEW: Final = 2
-"""Open streams up to which a connection is quiet: with more, others are about to write too."""
-
-
-class RoomWaiter(Protocol):
-    """A stream whose senders may wait until less is queued on it: an :class:`orbit_net.net.Stream`."""
-
-    def make_room(self) -> None:
-        """Let the sending tasks go on."""
+_INLINE_STREAMS: Final = 2
+"""Up to this many open streams, writes are inline. With more, batching in the task is cheaper."""
 
 
 class _Rest:
-    """Stands in the place of the event that a task waits for, while there is no such task."""
+    """Stands in for the writer task's event while the task is stopped: ``set()`` restarts it."""
 
     __slots__ = ("set",)
 
@@ -44,15 +38,14 @@ class _Rest:
 
 
 class Writer:
-    """Writes what the wire has to send, and wakes those who wait for what was sent.
+    """Writes the connection's queued frames, and wakes the senders that wait for capacity.
 
-    ``stopping``: nothing more will be queued. ``handed``: the headers of all streams below this id were given to the
-    transport. ``send_waiters``: who waits until less is queued on the connection. ``writes`` counts them; while one
-    does not end, it stands still and :attr:`idle` is false. ``heard``: something was read since the last write.
+    ``stopping``: nothing more will be queued. ``handed``: the headers of all streams below this ID were passed to the
+    transport. ``send_waiters``: the senders blocked by the connection's queue limit. ``writes``: the number of writes
+    started. ``heard``: something was read since the last write.
     """
 
     __slots__ = (
-        "_called",
         "_corked",
         "_flushed",
         "_idle",
@@ -61,6 +54,7 @@ class Writer:
         "_send_now",
         "_streams",
         "_transport",
+        "_wake_pending",
         "_wire",
         "handed",
         "heard",
@@ -70,10 +64,10 @@ class Writer:
         "writes",
     )
 
-    def __init__(self, wire: Wire, transport: ByteStream, streams: Mapping[int, RoomWaiter]) -> None:
+    def __init__(self, wire: Wire, transport: ByteStream, streams: Mapping[int, Stream]) -> None:
         self.send_waiters: list[tuple[int, int, anyio.Event]] = []
         self.new_event: Callable[[], Wakeup] = anyio.Event
-        """Makes an event for who waits for a message; once it runs, without finding out anew which event loop runs."""
+        """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""
         self.handed = 0
         self.stopping = False
         self.writes = 0
@@ -83,7 +77,7 @@ class Writer:
         self._idle: Wakeup | _Rest | None = None
         self._flushed: anyio.Event | None = None
         self.heard = True
-        self._corked = self._called = False
+        self._corked = self._wake_pending = False
         self._messages = 0
         self._rests = 0
         self._send_now: Callable[[list[bytes | memoryview]], bool] | None = getattr(transport, "send_now", None)
@@ -94,26 +88,26 @@ class Writer:
         return self._idle is not None
 
     def cork(self) -> None:
-        """Hold back what is queued until :meth:`uncork`: more comes at once. No await may stand between the two."""
+        """Defer writing until :meth:`uncork`, to batch frames. There must be no await between the two."""
         self._corked = True
 
     def uncork(self) -> None:
-        """Let go what was queued since :meth:`cork`."""
+        """Write what was queued since :meth:`cork`."""
         self._corked = False
-        if self._called:
-            self._called = False
+        if self._wake_pending:
+            self._wake_pending = False
             self.wake()
 
     def wake(self) -> None:
-        """Say that there may be something to write."""
+        """Write the queued frames inline, or wake the writer task."""
         if self._corked:
-            self._called = True
+            self._wake_pending = True
             return
         idle = self._idle
         if idle is None:
             return
-        # After a write, the next waits for the task: a burst of messages leaves in a few writes, and not one by one.
-        if self.heard and len(self._streams) <= _FEW and self._send_now is not None and not self.stopping:
+        # Only one inline write per read, so that a burst of messages is batched by the task.
+        if self.heard and len(self._streams) <= _INLINE_STREAMS and self._send_now is not None and not self.stopping:
             pieces, wire = self._take(), self._wire
             if (not pieces or self._send_now(pieces)) and not (wire.outbox.pending or wire.state.drained):
                 return
@@ -121,7 +115,7 @@ class Writer:
         idle.set()
 
     def rest(self, resume: Callable[[], object]) -> None:
-        """Have :meth:`run` end while there is nothing to write; ``resume()`` is called when there is something."""
+        """Make an idle :meth:`run` return. ``resume()`` is called when there is something to write again."""
         idle = self._idle
         if idle is not None:
             self._idle = _Rest(resume)
@@ -129,13 +123,13 @@ class Writer:
             idle.set()
 
     def stop(self) -> None:
-        """Begin nothing any more: the connection is over."""
+        """Ignore further wake-ups: the connection has closed."""
         self._idle = None
 
     async def run(self) -> bool:
-        """Write until there is nothing left and nothing to come; errors of the byte stream pass through.
+        """Write until the connection has finished. Errors of the byte stream propagate.
 
-        Return True where it is to be run again, after a :meth:`rest`.
+        Return True if stopped by :meth:`rest`, in which case it will be run again.
         """
         wire, transport, send_now = self._wire, self._transport, self._send_now
         new_event = self.new_event = wakeups()
@@ -143,8 +137,7 @@ class Writer:
         while True:
             if send_now is not None:
                 await transport.flush()  # type: ignore[attr-defined]
-            # One piece at a time: what is queued while it is written goes with the next, so the busier the connection,
-            # the fuller the writes, and a control frame never waits for more than one of them.
+            # One bounded batch at a time: load makes batches fuller, and a control frame waits for at most one.
             pieces = self._take()
             if pieces:
                 if send_now is None:
@@ -154,8 +147,7 @@ class Writer:
             elif self.stopping or wire.state.drained:
                 return False
             else:
-                # No await stands between the look at the wire and this: whoever queues
-                # from here on finds the event and sets it.
+                # No await since the queue was checked, so no wake-up can be missed.
                 self._idle = idle = new_event()
                 if self.send_waiters:
                     self.wake_ready()
@@ -164,7 +156,7 @@ class Writer:
                     return True
 
     def _take(self) -> list[bytes | memoryview]:
-        """Return what is to be written now, having woken those who waited for that."""
+        """Take the next batch from the queue, and wake the senders that now have capacity."""
         wire = self._wire
         pieces = wire.pieces_to_send()
         if wire.outbox.drained:
@@ -174,8 +166,7 @@ class Writer:
         if self.send_waiters:
             self.wake_ready()
         if pieces:
-            # Before the write and not after it: should it fail, some of these bytes may have arrived, and a call
-            # whose headers are among them may have been seen.
+            # Before the write: if it fails, some of these headers may still have reached the peer.
             self.handed = wire.state.next_stream_id
             self.writes += 1
             self.heard = False
@@ -199,14 +190,13 @@ class Writer:
         finally:
             self._flushed = None
 
-    # --- the connection's share ------------------------------------------------------------------
+    # --- connection-level backpressure ---
 
     def has_turn(self, stream_id: int, size: int) -> bool:
-        """Whether a message of ``size`` bytes may be queued now.
+        """Return whether a message of ``size`` bytes may be queued now.
 
-        When 4 MiB (``connection_high_water``) are queued on the connection, a message still passes if it is small and
-        the first of its stream, or if it can leave at once: else a few streams that their client does not read would
-        silence all others.
+        Above ``connection_high_water`` (4 MiB), a message still passes if it is small and its stream has nothing
+        queued, or if it can be written immediately. Otherwise a few unread streams would block all others.
         """
         wire = self._wire
         if not wire.outbox.crowded:
@@ -214,51 +204,49 @@ class Writer:
         stream = wire.streams.get(stream_id)
         if stream is None:
             return True
-        # The writer has nothing to do although so much is queued: all of that waits for the windows of streams that are
-        # not read. A message that its own windows let pass would leave at once and add nothing to the queue.
+        # An idle writer with a full queue means that the queued data is blocked by stream windows. A message that fits
+        # its own windows is written immediately and does not add to the queue.
         if self._idle is not None and size + PREFIX_SIZE <= min(stream.send_window, wire.outbox.window):
             return True
         return size <= wire.settings.send_high_water and not stream.out_size
 
     async def turn(self, stream_id: int, size: int) -> None:
-        """Wait until that may be, or for nothing in particular."""
+        """Wait for capacity on the connection. May wake spuriously: check :meth:`has_turn` again."""
         event = anyio.Event()
-        place = (stream_id, size, event)
-        self.send_waiters.append(place)
+        waiter = (stream_id, size, event)
+        self.send_waiters.append(waiter)
         stream = self._wire.streams[stream_id]
-        # For the peer's timeouts: nothing of it is queued, and all the same its
-        # peer may be what keeps it from being sent.
+        # For the stall timeout: nothing is queued on this stream, but the peer may be what blocks it.
         stream.held = True
         try:
             await event.wait()
         finally:
             stream.held = False
-            if place in self.send_waiters:
-                self.send_waiters.remove(place)
+            if waiter in self.send_waiters:
+                self.send_waiters.remove(waiter)
 
     def wake_ready(self) -> None:
-        """Call up those whose turn has come, in order; called whenever bytes, windows or streams have changed."""
+        """Wake the waiting senders that now fit, in order. Called whenever the queue, windows or streams change."""
         outbox = self._wire.outbox
         room = outbox.high_water // 2 - outbox.data_size
-        at_once = self._idle is not None
+        can_bypass = self._idle is not None
         waiting = []
-        for place in self.send_waiters:
-            stream_id, size, event = place
-            # Down to half, and then as many in order as fit: a threshold would call up all who wait at the first byte
-            # that leaves, and all but one would find the queue full again (a thundering herd).
+        for waiter in self.send_waiters:
+            stream_id, size, event = waiter
+            # Wait until the queue is half empty, and wake only as many as fit, to avoid a thundering herd.
             if room > 0:
                 room -= size
-            elif at_once and self.has_turn(stream_id, size):
-                at_once = False
+            elif can_bypass and self.has_turn(stream_id, size):
+                can_bypass = False
             else:
-                waiting.append(place)
+                waiting.append(waiter)
                 continue
             event.set()
         self.send_waiters = waiting
 
     def wake_all(self, stream_id: int | None = None) -> None:
-        """Let the waiters look again: all when the connection is over, or those on a stream that is."""
+        """Wake all waiting senders, or those of one stream, because it has ended."""
         for number, _, event in self.send_waiters:
             if stream_id in (None, number):
                 event.set()
-        self.send_waiters = [place for place in self.send_waiters if stream_id not in (None, place[0])]
+        self.send_waiters = [waiter for waiter in self.send_waiters if stream_id not in (None, waiter[0])]

@@ -112,7 +112,7 @@ async def test_logs_and_channelz_of_a_call(site, caplog):
             socket = await channelz.get_socket(v1.GetSocketRequest(socket_id=reference.socket_id))
             channels = await channelz.get_top_channels(v1.GetTopChannelsRequest())
             shown = repr([server, server.tls, channel, channel.tls, servers, socket, channels])
-    assert "certificates that were changed" in caplog.text
+    assert "reloaded TLS certificates" in caplog.text
     assert_hidden(shown + caplog.text, *(key.splitlines()[1].decode() for key in keys))
 
 

@@ -140,7 +140,10 @@ tick = "soon"
         ({"node": {"name": "a", "raft": True}}, "node.data is missing; Raft needs a folder"),
         ({"node": {"name": "a"}, "directory": {"kind": "etcd"}}, "directory.endpoints is missing; it must be a list"),
         ({"node": {"name": "a"}, "directory": {"endpoints": ["h:1"]}}, "directory.endpoints is of no use with"),
-        ({"node": {"name": "a"}, "security": {"private_key": "k"}}, "security: private_key and password are of no use"),
+        (
+            {"node": {"name": "a"}, "security": {"private_key": "k"}},
+            "security: private_key and password require a certificate",
+        ),
         ({"node": {"name": "a"}, "raft": {"tick": 1}}, "raft: tick 1, heartbeat_interval 0.05 and election_timeout"),
         ({}, "node.name is missing: say it in the file, or by $ORBIT_NET_NODE_NAME"),
     ],

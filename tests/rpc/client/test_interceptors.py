@@ -494,7 +494,7 @@ async def test_what_is_no_interceptor():
     """It is refused when the channel is made."""
     from orbit_net.client import Channel
 
-    with pytest.raises(ConfigurationError, match="'log' is no interceptor"):
+    with pytest.raises(ConfigurationError, match="'log' is not an interceptor"):
         Channel("localhost:1", interceptors=["log"])
 
 

@@ -59,7 +59,7 @@ async def test_too_many_pings_makes_the_channel_slower():
         for _ in range(5):
             await stub.unary(b"x")
             [connection] = connections_of(channel)
-            intervals.append(connection._upkeep._keepalive.interval)
+            intervals.append(connection._timers._keepalive.interval)
             await until(lambda: channel.state is Connectivity.IDLE or not complaints)
             await until(lambda: len(connections_of(channel)) <= 1)
             if channel.state is Connectivity.IDLE:

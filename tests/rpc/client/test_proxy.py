@@ -162,7 +162,7 @@ def test_wrong_settings(monkeypatch):
     """They are refused when the channel is made."""
     with pytest.raises(ConfigurationError, match=r"proxy is 'https://\*\*\*@p'; only"):
         Channel("a:1", proxy="https://u:p@p")
-    with pytest.raises(ConfigurationError, match="socket of this machine"):
+    with pytest.raises(ConfigurationError, match="Unix socket"):
         Channel("unix:/x", proxy="http://p")
     monkeypatch.setenv("https_proxy", "ftp://p")
     with pytest.raises(ConfigurationError, match="https_proxy is 'ftp://p'; only"):

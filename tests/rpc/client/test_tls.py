@@ -102,7 +102,7 @@ async def test_https_targets(site):
 async def test_server_addresses(site):
     """A server's address may say https:// or http://, if that is what the server does."""
     async with Server([Echo()], tls=site.for_server()) as server:
-        with pytest.raises(ConfigurationError, match="asks for plain text"):
+        with pytest.raises(ConfigurationError, match="requires plaintext"):
             await server.listen("http://127.0.0.1:0")
         assert (await server.listen("https://127.0.0.1:0"))[0].startswith("127.0.0.1:")
     async with Server([Echo()]) as server:

@@ -72,7 +72,7 @@ def test_a_whole_status():
 @pytest.mark.parametrize("value", [object(), [1], {"a": 1}, "text", [ErrorInfo(), "text"]])
 def test_what_is_no_message(value):
     """The error says what details are."""
-    with pytest.raises(EncodeError, match=r"status details are messages, and .* has no known name"):
+    with pytest.raises(EncodeError, match=r"cannot encode .* as status details"):
         encoded(value)
 
 
@@ -82,7 +82,7 @@ def test_a_message_without_a_name():
     class Loose(betterproto2.Message):
         pass
 
-    with pytest.raises(EncodeError, match="Loose has no known name in protobuf: pack it in an Any"):
+    with pytest.raises(EncodeError, match="Loose .* pack it in an Any"):
         encoded([Loose()])
 
 

@@ -146,7 +146,7 @@ def test_a_stream_without_progress_is_reset():
     assert timeouts.check(100.0) == []
     assert timeouts.check(159.9) == []
     assert timeouts.due(159.9) == 160.0
-    text = "the peer let nothing be sent for 60 s (PatienceSettings.stall)"
+    text = "the peer's flow-control window stayed closed for 60 s (PatienceSettings.stall)"
     assert timeouts.check(160.0) == [
         StreamFailed(stream_id, Status.RESOURCE_EXHAUSTED, text, reset=True) for stream_id in (1, 3)
     ]

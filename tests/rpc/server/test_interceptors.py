@@ -303,5 +303,5 @@ async def test_a_drain_waits_for_the_interceptors():
 
 async def test_what_is_no_interceptor():
     """It is refused when the server is made."""
-    with pytest.raises(ConfigurationError, match="no interceptor"):
+    with pytest.raises(ConfigurationError, match="not an interceptor"):
         Server([], interceptors=[None])

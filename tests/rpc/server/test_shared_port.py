@@ -63,7 +63,7 @@ async def test_sockets_of_a_supervisor():
             await server.drain()
         assert raw.fileno() == -1
     async with Server([]) as server:
-        with socket.socket() as raw, pytest.raises(ConfigurationError, match="the sockets that were given"):
+        with socket.socket() as raw, pytest.raises(ConfigurationError, match="given sockets"):
             await server.listen("127.0.0.1:0", sockets=[raw])
 
 

@@ -178,7 +178,7 @@ def test_the_scheme_decides_about_tls(scheme):
     tls = tls_for(f"{scheme}://node1:80", None)
     assert (tls is not None) == (scheme.lower() == "https")
     if tls is None:
-        with pytest.raises(ConfigurationError, match="asks for plain text"):
+        with pytest.raises(ConfigurationError, match="requires plaintext"):
             Channel(f"{scheme}://node1:80", tls=TlsConfig())
 
 

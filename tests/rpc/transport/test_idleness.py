@@ -137,7 +137,7 @@ async def test_a_call_that_is_ended_where_no_loop_runs():
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(watched.connection.run)
         await watched.begin()
-        upkeep = watched.connection._upkeep
+        upkeep = watched.connection._timers
         thread = Thread(target=upkeep.on_idle)
         thread.start()
         thread.join()

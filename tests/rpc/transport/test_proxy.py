@@ -43,7 +43,7 @@ def test_targets_of_other_kinds(target):
 def test_sockets_of_this_machine(target):
     """The environment does not matter to them, and a choice is a mistake."""
     assert chosen(target, HTTPS) is None
-    with pytest.raises(ConfigurationError, match="is a socket of this machine"):
+    with pytest.raises(ConfigurationError, match="Unix socket"):
         chosen(target, proxy="http://proxy:1")
 
 
@@ -98,7 +98,7 @@ def test_the_exceptions():
 def test_ours_is_not_asked():
     """A host that cannot stand in a request to a proxy is refused before any I/O."""
     for host in ("a\r\nx", "hö", "a\tb"):
-        with pytest.raises(ConfigurationError, match=r"cannot be asked of a proxy|is not one of"):
+        with pytest.raises(ConfigurationError, match=r"printable ASCII|is not one of"):
             choose_proxy("http://p:1", f"{host}:1", {})
     with pytest.raises(ConfigurationError, match="unknown scheme"):
         choose_proxy("http://p:1", "weird://host:1", {})

@@ -18,8 +18,8 @@ from support.settle import until
 @pytest.mark.parametrize(
     ("values", "words"),
     [
-        ({"private_key": "x.key"}, "without a certificate"),
-        ({"password": "secret"}, "without a certificate"),
+        ({"private_key": "x.key"}, "require a certificate"),
+        ({"password": "secret"}, "require a certificate"),
         ({"client_verification": "maybe"}, "'none', 'optional', 'required'"),
         ({"minimum_version": "1.1"}, "'1.2', '1.3'"),
         ({"server_name": ""}, "host name"),
@@ -52,7 +52,7 @@ def test_targets_and_tls():
     assert tls_for("unix:/a", config) is config
     assert tls_for("node1:1", None) is None
     assert tls_for("http://node1:1", None) is None
-    with pytest.raises(ConfigurationError, match=r"'http://node1:1' asks for plain text"):
+    with pytest.raises(ConfigurationError, match=r"'http://node1:1' requires plaintext"):
         Channel("http://node1:1", tls=config)
 
 

@@ -138,7 +138,7 @@ async def test_answers_that_open_nothing(answer, text):
     async with proxy(answer=answer) as given:
         with pytest.raises(ConnectError, match=text) as raised:
             await tunnel(given)
-        assert str(raised.value).startswith(f"no way to backend.test:50051 through the proxy {given.url}: ")
+        assert str(raised.value).startswith(f"cannot connect to backend.test:50051 through the proxy {given.url}: ")
 
 
 async def test_refused_credentials(caplog):

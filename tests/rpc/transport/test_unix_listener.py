@@ -152,7 +152,7 @@ async def test_what_is_no_socket_stays(tmp_path):
     folder.mkdir()
     link.symlink_to(tmp_path / "nowhere")
     async with Server([Echo()]) as server:
-        for path, reason in ((file, "no socket"), (folder, "no socket"), (link, "link to nowhere")):
+        for path, reason in ((file, "not a socket"), (folder, "not a socket"), (link, "dangling")):
             with pytest.raises(ConfigurationError, match=f"cannot listen on unix:{path}: .*{reason}"):
                 await server.listen(f"unix:{path}")
         for wrong in (f"{tmp_path}/{'x' * 200}", f"{tmp_path}/a%00b", f"{tmp_path}/\ud800"):

@@ -116,9 +116,7 @@ async def test_a_channel_serves_once():
 @pytest.mark.parametrize("give", [lifespan, cleanup_ctx, lambda life: with_lifespan(None, life)])
 def test_what_cannot_be_opened(give):
     """Is refused where it is given."""
-    with pytest.raises(
-        ConfigurationError, match="'localhost:1'; it must be a channel, a server or a node, or what makes"
-    ):
+    with pytest.raises(ConfigurationError, match="'localhost:1'; it must be a channel, a server or a node"):
         give("localhost:1")
 
 

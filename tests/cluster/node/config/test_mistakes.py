@@ -275,7 +275,7 @@ def test_a_stub_is_made_of_a_channel(channel):
 def test_what_is_no_metadata(metadata):
     """The error says what it is, and does not show it."""
     with pytest.raises(
-        LocalProtocolError, match=f"^metadata is a mapping, or pairs .* this {type(metadata).__name__}$"
+        LocalProtocolError, match=f"^metadata must be a mapping or pairs .* this {type(metadata).__name__}$"
     ):
         EchoStub(Channel("h:1")).chat(metadata=metadata)
 
