@@ -10,12 +10,13 @@ import re
 from base64 import b64encode
 from binascii import Error as Base64Error
 from binascii import a2b_base64
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Self
 
 from multidict import MultiDict
 
+from orbit_net._base.public import set_module
 from orbit_net.errors import MetadataError
 
 MetadataValue = str | bytes
@@ -35,9 +36,66 @@ _ALLOWED_GRPC_KEYS: Final = frozenset({"grpc-retry-pushback-ms"})
 _SECRET = re.compile(r"auth|cookie|credential|jwt|key|pass|secret|session|signature|token").search
 """Keys whose values never appear in error messages."""
 _NOT_METADATA: Final = frozenset(name.encode() for name in _RESERVED | _FORBIDDEN)
+TRANSPORT_KEYS: Final = (_RESERVED | _FORBIDDEN) - {"user-agent"} | {
+    f"grpc-{name}" for name in ("status", "message", "timeout", "encoding", "accept-encoding", "previous-rpc-attempts")
+}
+"""Headers that only the transport reads and writes. Not even :class:`RawMetadata` has them."""
 _UNSAFE = re.compile(rb"\A |[^ -$&-~]| \Z")
 """Bytes to percent-encode, including leading and trailing spaces, which are invalid (RFC 9113 §8.2.1)."""
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
+
+
+@set_module("orbit_net.client")
+class RawMetadata(Collection[tuple[str, MetadataValue]]):
+    """Immutable pairs of metadata that may have ``grpc-`` keys, such as ``grpc-trace-bin``.
+
+    Ordinary metadata rejects these keys when sent and hides them when received. Pass an instance wherever metadata is
+    accepted. Headers that the transport writes (``grpc-status``, ``grpc-timeout``, ``te`` and the like) stay excluded,
+    and ``user-agent`` can only be received.
+
+    Raises:
+        MetadataError: A key or a value cannot be sent.
+    """
+
+    __slots__ = ("_fields", "_pairs")
+
+    def __init__(self, metadata: MetadataLike = ()) -> None:
+        self._pairs = tuple(metadata.items() if isinstance(metadata, Mapping) else metadata)
+        self._fields = [_encode_pair(key, value, _encode_raw_key) for key, value in self._pairs]
+
+    @classmethod
+    def received(cls, fields: Iterable[tuple[bytes, bytes]]) -> Self:
+        """Return the metadata among header ``fields``. Never raises: a value with broken base64 is left out.
+
+        :meta private:
+        """
+        pairs: list[tuple[str, MetadataValue]] = []
+        kept = []
+        for field in fields:
+            key = field[0].decode("latin-1")
+            if key not in TRANSPORT_KEYS and _KEY(key):
+                try:
+                    values = _decode_values(key, field[1])
+                except ValueError:
+                    continue
+                pairs += values
+                if values and key != "user-agent":
+                    kept.append(field)
+        self = cls.__new__(cls)
+        self._pairs, self._fields = tuple(pairs), kept
+        return self
+
+    def __iter__(self) -> Iterator[tuple[str, MetadataValue]]:
+        return iter(self._pairs)
+
+    def __len__(self) -> int:
+        return len(self._pairs)
+
+    def __contains__(self, pair: object) -> bool:
+        return pair in self._pairs
+
+    def __repr__(self) -> str:
+        return f"<RawMetadata {', '.join(key for key, _ in self._pairs)}>"  # values may be secret
 
 
 def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
@@ -45,9 +103,11 @@ def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
 
     Raises :class:`MetadataError` that names the pair when a key or a value cannot be sent; nothing was sent then.
     """
+    if type(metadata) is RawMetadata:
+        return metadata._fields.copy()
     pairs: Iterable[tuple[str, MetadataValue]] = metadata.items() if isinstance(metadata, Mapping) else metadata
     try:
-        return [_encode_pair(key, value) for key, value in pairs]
+        return [_encode_pair(key, value, _encode_key) for key, value in pairs]
     except MetadataError:
         raise
     except (TypeError, ValueError):  # not shown: it may hold a password
@@ -55,8 +115,8 @@ def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
         raise MetadataError(text) from None
 
 
-def _encode_pair(key: Any, value: Any) -> tuple[bytes, bytes]:
-    name = _encode_key(key) if isinstance(key, str) else _reject_key(key)
+def _encode_pair(key: Any, value: Any, encode_key: Callable[[str], bytes]) -> tuple[bytes, bytes]:
+    name = encode_key(key) if isinstance(key, str) else _reject_key(key)
     if name[-4:] == b"-bin":
         if not isinstance(value, (bytes, bytearray)):
             raise MetadataError(f"metadata {key!r}: a key that ends in -bin takes bytes, not {type(value).__name__}")
@@ -81,6 +141,10 @@ def _encode_key(key: str) -> bytes:
     return key.encode()
 
 
+def _encode_raw_key(key: str) -> bytes:
+    return key.encode() if key.startswith("grpc-") and key not in TRANSPORT_KEYS and _KEY(key) else _encode_key(key)
+
+
 def _reject_key(key: Any) -> NoReturn:
     raise MetadataError(f"metadata key {key!r}: only the characters 0-9 a-z _ - . are allowed")
 
@@ -94,15 +158,17 @@ def decode_metadata(fields: Iterable[tuple[bytes, bytes]]) -> Metadata:
     pairs: list[tuple[str, MetadataValue]] = []
     for name, value in fields:
         key = _decode_key(name)
-        if key is None:
-            continue
-        if name[-4:] == b"-bin":
-            # Fields of one name may be joined by commas on the way (RFC 9110 §5.3), and base64 has none (gRPC over
-            # HTTP/2, "Custom metadata"). Text may have commas of its own, and is left whole.
-            pairs += [(key, decode_binary(part)) for part in value.split(b",")]
-        elif value.isascii() and (text := value.decode()).isprintable():
-            pairs.append((key, text.strip(" ")))
+        if key is not None:
+            pairs += _decode_values(key, value)
     return MultiDict(pairs)
+
+
+def _decode_values(key: str, value: bytes) -> list[tuple[str, MetadataValue]]:
+    if key[-4:] == "-bin":
+        # Fields of one name may be joined by commas on the way (RFC 9110 §5.3), and base64 has none (gRPC over
+        # HTTP/2, "Custom metadata"). Text may have commas of its own, and is left whole.
+        return [(key, decode_binary(part)) for part in value.split(b",")]
+    return [(key, text.strip(" "))] if value.isascii() and (text := value.decode()).isprintable() else []
 
 
 def _decode_key(name: bytes) -> str | None:

@@ -1,0 +1,1 @@
+"""The names of grpcio's C extension that other packages import."""

@@ -1,0 +1,12 @@
+"""The version check that generated stubs import."""
+
+from __future__ import annotations
+
+
+def first_version_is_lower(version1: str, version2: str) -> bool:
+    """Return whether ``version1`` precedes ``version2``. Only major, minor and patch count; False if unreadable."""
+    try:
+        first, second = ([int(part) for part in text.partition("+")[0].split(".")[:3]] for text in (version1, version2))
+    except ValueError:
+        return False
+    return first < second

@@ -1,0 +1,56 @@
+"""The API of ``grpc.aio``, on asyncio and trio."""
+
+from orbit_net.grpcio._cython.cygrpc import (
+    EOF,
+    AbortError,
+    BaseError,
+    InternalError,
+    UsageError,
+    init_grpc_aio,
+    shutdown_grpc_aio,
+)
+from orbit_net.grpcio.aio._base_call import (
+    Call,
+    RpcContext,
+    StreamStreamCall,
+    StreamUnaryCall,
+    UnaryStreamCall,
+    UnaryUnaryCall,
+)
+from orbit_net.grpcio.aio._base_channel import (
+    Channel,
+    StreamStreamMultiCallable,
+    StreamUnaryMultiCallable,
+    UnaryStreamMultiCallable,
+    UnaryUnaryMultiCallable,
+)
+from orbit_net.grpcio.aio._base_server import Server, ServerInterceptor, ServicerContext
+from orbit_net.grpcio.aio._errors import AioRpcError
+from orbit_net.grpcio.aio._metadata import Metadata
+from orbit_net.grpcio.aio._typing import ChannelArgumentType as ChannelArgumentType
+
+__all__ = [
+    "EOF",
+    "AbortError",
+    "AioRpcError",
+    "BaseError",
+    "Call",
+    "Channel",
+    "InternalError",
+    "Metadata",
+    "RpcContext",
+    "Server",
+    "ServerInterceptor",
+    "ServicerContext",
+    "StreamStreamCall",
+    "StreamStreamMultiCallable",
+    "StreamUnaryCall",
+    "StreamUnaryMultiCallable",
+    "UnaryStreamCall",
+    "UnaryStreamMultiCallable",
+    "UnaryUnaryCall",
+    "UnaryUnaryMultiCallable",
+    "UsageError",
+    "init_grpc_aio",
+    "shutdown_grpc_aio",
+]
