@@ -75,7 +75,7 @@ def decompress(message: bytes, encoding: str | None, accepted: Collection[str], 
         # zlib's own message has only an error number.
         raise MessageError(Status.INTERNAL, f"a compressed message is not in the {encoding} format") from None
     if not inflater.eof:
-        raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is cut short")
+        raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is truncated")
     if inflater.unused_data or rest:
         raise MessageError(Status.INTERNAL, f"a message compressed with {encoding} is followed by other bytes")
     return inflated

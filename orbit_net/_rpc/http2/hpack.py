@@ -99,7 +99,7 @@ class FieldReader:
             fields.append(field)
             ends.append(position)
         if position > end:
-            raise HPACKDecodingError("a string is cut short")
+            raise HPACKDecodingError("a string is truncated")
         self.size = self.max_list_size - room
         return fields
 
@@ -163,7 +163,7 @@ def _string(block: bytes, position: int) -> tuple[bytes, int]:
     length, position = _integer(block, position, 0x7F)
     end = position + length
     if end > len(block):
-        raise HPACKDecodingError("a string is cut short")
+        raise HPACKDecodingError("a string is truncated")
     text = block[position:end]
     return decode_huffman(text) if coded else text, end
 

@@ -185,7 +185,7 @@ class FloodGuard:
         if self._due_updates:
             self._due_updates -= 1
         elif not self._updates.take(self.now):
-            raise _calm(f"more than {self.limits.control} window updates for nothing (FloodLimits.control)")
+            raise _calm(f"more than {self.limits.control} unexpected WINDOW_UPDATE frames (FloodLimits.control)")
 
     def data_sent(self, frames: int) -> None:
         """Allow the window updates that ``frames`` of our DATA frames will cause."""

@@ -85,7 +85,7 @@ class ControlFrames:
             raise RemoteProtocolError("a PRIORITY frame is not 5 bytes long", ErrorCodes.FRAME_SIZE_ERROR)
 
     def _push_promise(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
-        raise RemoteProtocolError("PUSH_PROMISE, which was never allowed")
+        raise RemoteProtocolError("PUSH_PROMISE received, but push is disabled")
 
     def _reset(self, flags: int, stream_id: int, data: bytes, start: int, end: int) -> None:
         error_code = _word(data, start, end, "RST_STREAM")
@@ -193,7 +193,7 @@ class ControlFrames:
         for stream in [stream for stream in self._streams.values() if stream.id > last and not stream.closed]:
             deaf = stream.deaf
             self._state.abandon(stream)
-            reason = "the server went away before it saw the call"
+            reason = "the server sent GOAWAY before it processed the call"
             if not deaf:
                 self._receiver.events.append(StreamFailed(stream.id, Status.UNAVAILABLE, reason, unprocessed=True))
 
@@ -299,7 +299,7 @@ class Receiver:
         step = self._grammar.get((stream.receive_phase, Input.DATA_END if ends else Input.DATA))
         if step is None:
             self._flow.drop(charge)
-            self.break_stream(stream, _misplaced(stream), "DATA where none may be")
+            self.break_stream(stream, _misplaced(stream), "unexpected DATA frame in this stream state")
             return
         if stream.content_left is not None and not self._within_content(stream, size, ends=ends != 0):
             self._flow.drop(charge)
@@ -443,7 +443,7 @@ class Receiver:
         highest = state.highest_peer_stream_id
         if stream_id <= highest:
             if any(first <= stream_id < end for first, end in self._skipped):
-                raise RemoteProtocolError(f"HEADERS on stream {stream_id}, which the client had passed over")
+                raise RemoteProtocolError(f"HEADERS on stream {stream_id}, whose ID the client had skipped")
             self._guard.rider()  # trailers of a request that we answered early
             return
         if stream_id > highest + 2:
@@ -485,7 +485,7 @@ class Receiver:
     def _request_trailers(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
         step = self._grammar.get((stream.receive_phase, Input.HEADERS_END if ends else Input.HEADERS))
         if step is None:
-            self.break_stream(stream, _misplaced(stream), "HEADERS where none may be")
+            self.break_stream(stream, _misplaced(stream), "unexpected HEADERS frame in this stream state")
             return
         if stream.content_left is not None and not self._within_content(stream, 0, ends=True):
             return
@@ -505,7 +505,7 @@ class Receiver:
         first = stream.receive_phase is Phase.START
         step = self._grammar.get((stream.receive_phase, kind))
         if step is None:
-            self.break_stream(stream, _misplaced(stream), "HEADERS where none may be")
+            self.break_stream(stream, _misplaced(stream), "unexpected HEADERS frame in this stream state")
             return
         fault = block.fault or _response_fault(block, first=first, ends=ends)
         if fault is not None:

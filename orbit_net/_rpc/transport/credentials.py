@@ -118,7 +118,7 @@ def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: st
         return f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}"
     files = f"the certificate {_name(certificate)} or its key {_name(key)} is broken"
     reason = f": {error.reason.replace('_', ' ').lower()}" if error.reason else ""
-    return f"{files}{', or the password does not open the key' if password is not None else ''}{reason}"
+    return f"{files}{', or the password is wrong' if password is not None else ''}{reason}"
 
 
 def _load_default_roots(context: ssl.SSLContext) -> None:

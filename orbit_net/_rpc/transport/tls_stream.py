@@ -81,7 +81,7 @@ _VERIFICATION: Final = {
     21: "is signed by an unknown authority (CA)",
     23: "is revoked",
     24: "is signed by a certificate that is not an authority (CA)",
-    26: "is not made for this purpose",
+    26: "is not valid for this purpose (key usage)",
     79: "is signed by a certificate that is not an authority (CA)",
 }
 """OpenSSL's X509_V_ERR codes."""
@@ -90,11 +90,11 @@ _REFUSED_CERTIFICATE: Final = {
     "UNKNOWN_CA": "it is signed by an authority (CA) that is unknown there",
     "CERTIFICATE_EXPIRED": "it has expired or is not valid yet",
     "CERTIFICATE_REVOKED": "it is revoked",
-    "CERTIFICATE_UNKNOWN": "it was not acceptable there",
-    "UNSUPPORTED_CERTIFICATE": "it is not made for this purpose",
-    "BAD_CERTIFICATE": "it is broken, or was not acceptable there",
-    "DECRYPT_ERROR": "its signature does not fit",
-    "ACCESS_DENIED": "it gives no access",
+    "CERTIFICATE_UNKNOWN": "it was rejected for an unspecified reason",
+    "UNSUPPORTED_CERTIFICATE": "it is not valid for this purpose (key usage)",
+    "BAD_CERTIFICATE": "it is corrupt or was rejected",
+    "DECRYPT_ERROR": "its signature is invalid",
+    "ACCESS_DENIED": "access was denied",
 }
 """Alerts by which the peer rejects our certificate."""
 
@@ -217,7 +217,7 @@ class TlsStream(ByteStream):
             await self._reject(self._outgoing.read())
             raise ConnectError(self._explain(error)) from error
         except LOST as error:
-            raise ConnectError(f"the TLS handshake broke off: {describe_loss(error)}") from error
+            raise ConnectError(f"the TLS handshake was interrupted: {describe_loss(error)}") from error
         # RFC 9113 §3.2: HTTP/2 over TLS needs ALPN. A peer that did not agree to it would speak HTTP/1.1 next.
         if self._ssl.selected_alpn_protocol() not in self._allowed_alpn:
             peer = "client" if self._server else "server"

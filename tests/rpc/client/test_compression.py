@@ -284,9 +284,9 @@ def answering(body, *headers):
         (message(GZIP, flag=1), "identity", Status.INTERNAL, "without a grpc-encoding"),
         (message(GZIP, flag=1), "snappy", Status.INTERNAL, "'snappy' that is not accepted"),
         (message(GZIP, flag=1), "deflate", Status.INTERNAL, "not in the deflate format"),
-        (message(GZIP[:-1], flag=1), "gzip", Status.INTERNAL, "cut short"),
+        (message(GZIP[:-1], flag=1), "gzip", Status.INTERNAL, "truncated"),
         (message(GZIP + b"!", flag=1), "gzip", Status.INTERNAL, "followed by other bytes"),
-        (message(b"", flag=1), "gzip", Status.INTERNAL, "cut short"),
+        (message(b"", flag=1), "gzip", Status.INTERNAL, "truncated"),
         (message(GZIP, flag=2), "gzip", Status.INTERNAL, "flag of a message is 2"),
     ],
 )

@@ -141,7 +141,7 @@ def test_what_is_cut_short_is_internal(encoding):
     message = squeezed(b"some text, some more text", encoding)
     for size in range(len(message)):
         error = fault(message[:size], encoding)
-        assert (error.status, "cut short" in error.reason) == (Status.INTERNAL, True)
+        assert (error.status, "truncated" in error.reason) == (Status.INTERNAL, True)
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)

@@ -99,7 +99,11 @@ def test_a_goaway_with_an_error_names_it():
     events = client.receive_data(raw.settings() + raw.goaway(0, raw.ENHANCE_YOUR_CALM, b"too_many_pings"))
     assert events[1:] == [
         StreamFailed(
-            stream_id, events[1].status, "the server went away before it saw the call", reset=False, unprocessed=True
+            stream_id,
+            events[1].status,
+            "the server sent GOAWAY before it processed the call",
+            reset=False,
+            unprocessed=True,
         ),
         GoAwayReceived(0, raw.ENHANCE_YOUR_CALM, b"too_many_pings"),
     ]

@@ -20,7 +20,7 @@ def test_a_stream_id_must_rise(numbers):
         passed_over = number < max(used, default=0) and number not in used
         events = connection.receive_data(raw.headers(number, end=True))
         if passed_over:
-            assert str(connection.failure) == f"HEADERS on stream {number}, which the client had passed over"
+            assert str(connection.failure) == f"HEADERS on stream {number}, whose ID the client had skipped"
             assert connection.failure.error_code == raw.PROTOCOL_ERROR
             return
         assert connection.failure is None

@@ -27,7 +27,7 @@ async def call(peer, stream_id, body, path="/test.Echo/Unary", **changes):
         (message(GZIP, flag=1), None, "13", "without a grpc-encoding"),
         (message(GZIP, flag=1), "identity", "13", "without a grpc-encoding"),
         (message(GZIP, flag=1), "deflate", "13", "not in the deflate format"),
-        (message(GZIP[:-5], flag=1), "gzip", "13", "cut short"),
+        (message(GZIP[:-5], flag=1), "gzip", "13", "truncated"),
         (message(GZIP * 2, flag=1), "gzip", "13", "followed by other bytes"),
         (message(zlib.compress(bytes(9_000_000), 9, 31), flag=1), "gzip", "8", "limit of 4194304 bytes after"),
         (message(TEXT), "snappy", "12", "'snappy' is not supported"),

@@ -189,7 +189,7 @@ sys.last_value = Late()  # the first thing that the interpreter drops
 sys.last_value.stub = BlockingEchoStub(sync.Channel(target, codec=RawCodec()))
 sys.last_value.stub.unary(b"x")
 """
-    assert run(program) == ["there-is-no-event-loop-for-a-blocking-call:-the-program-ends"]
+    assert run(program) == ["there-is-no-event-loop-for-a-blocking-call:-the-program-is-exiting"]
 
 
 def test_a_loop_that_fails_is_replaced():

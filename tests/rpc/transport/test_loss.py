@@ -152,7 +152,7 @@ async def test_a_handshake_that_breaks_off(kind, rude):
     assert (
         str(caught.value)
         == {
-            "reset": f"the TLS handshake broke off: {RESET}",
+            "reset": f"the TLS handshake was interrupted: {RESET}",
             "closed": "the server closed the connection during the handshake",
         }[kind]
     )

@@ -93,7 +93,7 @@ BROKEN = [
     ({"certificate": "locked.crt", "private_key": "locked.key"}, "'.*locked.key' is encrypted, and no password"),
     (
         {"certificate": "locked.crt", "private_key": "locked.key", "password": "wrong"},
-        "its key '.*locked.key' is broken, or the password does not open the key",
+        "its key '.*locked.key' is broken, or the password is wrong",
     ),
     ({"client_verification": "required"}, "client_verification is 'required': it needs the ca"),
     ({"client_verification": "optional", "ca": "none"}, "the ca '.*none' cannot be read"),
