@@ -137,7 +137,7 @@ def test_every_logger_has_the_filter():
         ast.literal_eval(node.args[0])
         for path in WRITTEN
         for node in ast.walk(tree_of(path))
-        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("getLogger") and path.stem != "log_filter"
+        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("getLogger") and path.stem != "filter"
     }
     assert used - {"hpack"} == set(LOGGERS)
     for name in LOGGERS:

@@ -158,4 +158,4 @@ def test_nobody_reads_it_otherwise():
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"json_text", "json_reader"}
+    assert readers == {"strict_json", "json_reader"}
