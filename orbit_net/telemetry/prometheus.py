@@ -1,7 +1,7 @@
 """The metrics for Prometheus, under its naming rules: with the extra ``prometheus``.
 
 gRPC's own are named as its gRFCs name them: here, ``grpc.client.attempt.duration`` is
-``grpc_client_attempt_duration_seconds``. ``docs/observability/metrics.md`` has them all.
+``grpc_client_attempt_duration_seconds``. ``docs/reference/metrics.md`` has them all.
 """
 
 from __future__ import annotations

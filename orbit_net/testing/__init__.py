@@ -1,4 +1,4 @@
-"""For the tests of those who use orbit_net: no port, no sleep, and faults where they are wanted (docs/testing.md).
+"""For the tests of those who use orbit_net: no port, no sleep, and faults where they are wanted (docs/grpc/testing.md).
 
 Each name is loaded when it is asked for: pytest loads this package for its fixtures, in every run.
 """

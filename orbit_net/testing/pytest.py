@@ -1,4 +1,4 @@
-"""Fixtures for pytest, in whichever event loop runs the test (docs/testing.md).
+"""Fixtures for pytest, in whichever event loop runs the test (docs/grpc/testing.md).
 
 They are there without an import, for async tests of anyio's plugin, pytest-asyncio and pytest-trio::
 
