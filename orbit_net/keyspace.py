@@ -1,4 +1,4 @@
-"""A replicated key space that speaks etcd's v3 interface, on :mod:`orbit_net.raft` (docs/keyspace.md)."""
+"""An etcd-compatible key-value store (the v3 API), replicated by :mod:`orbit_net.raft`."""
 
 from orbit_net._cluster.keyspace.backup import read_backup
 from orbit_net._cluster.keyspace.config import KeyspaceConfig

@@ -1,4 +1,4 @@
-"""The domain's own values; protobuf stops at :mod:`orbit_net._cluster.model.convert` and its neighbour."""
+"""Value types of the cluster layer (node IDs, actor references, leases, messages) and their protobuf converters."""
 
 from orbit_net._cluster.model.convert import (
     AddressableLeaseConverter,

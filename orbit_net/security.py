@@ -1,4 +1,4 @@
-"""Who may speak for a node: certificates, a secret that the nodes share, and what strangers may do."""
+"""Authentication and authorization of cluster nodes, by mutual TLS or a shared secret."""
 
 from orbit_net._cluster.auth.certificate_names import node_uri
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret

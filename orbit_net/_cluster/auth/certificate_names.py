@@ -1,4 +1,4 @@
-"""Which nodes a certificate stands for."""
+"""The mapping between node IDs and the names in TLS certificates."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ _SCHEME: Final = "orbit://"
 
 
 def node_uri(node_id: NodeId) -> str:
-    """Return the URI that stands for a node among the alternative names of its certificate: ``orbit://default/n1``."""
+    """Return the URI that identifies a node in a certificate's subject alternative names: ``orbit://default/n1``."""
     return f"{_SCHEME}{quote(node_id.namespace, safe='')}/{quote(node_id.key, safe='')}"
 
 
 def certifies(certificate: Certificate, node_id: NodeId) -> bool:
-    """Whether a certificate is that of a node: by its ``orbit://`` URIs, or, where it has none, by a host name.
+    """Return whether a certificate identifies a node, by an ``orbit://`` URI or, if it has none, by a DNS name.
 
-    The host name has to be the node's key, letter by letter; wildcards, addresses and the common name are no nodes.
+    The DNS name must equal the node's key exactly. Wildcards, IP addresses and the common name do not count.
     """
     names = certificate.details.get("subjectAltName", ())
     uris = [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
-    # One that names nodes names all that it is good for: its host names are for those who connect to it.
+    # If there are node URIs, they are the complete list; the DNS names then serve only for host name checks.
     return node_uri(node_id) in uris if uris else ("DNS", node_id.key) in names

@@ -1,4 +1,4 @@
-"""What a user says about who belongs to a cluster."""
+"""The security configuration of a cluster node."""
 
 from __future__ import annotations
 
@@ -31,24 +31,22 @@ Tls = TypeVar("Tls")
 @set_module("orbit_net.security")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSecurity:
-    """Who may speak for a node, for links, announcements, Raft and transactions alike; one value for all of a node.
+    """Authentication and authorization settings that a node's actors, Raft and transactions share.
 
-    ``tls`` is for both directions: the server is given it as well, and with ``client_verification`` of ``"required"``
-    or ``"optional"`` its clients show theirs. A certificate is that of the node whose URI
-    (:func:`~orbit_net.security.node_uri`) is among its alternative names or, if it has no such URI, whose key is one of
-    its host names. ``identify`` says it otherwise: given the other end, it returns its node, or None.
+    By default, a certificate identifies the node whose URI (:func:`~orbit_net.security.node_uri`) is among its subject
+    alternative names or, if it has no such URI, whose key is one of its DNS names.
 
-    ``secret`` is for nodes without certificates: each connection to another node begins with a proof that this one
-    knows it, and :attr:`service` has to be among the services of the node's server.
-
-    ``allow`` says which nodes belong to the cluster, once it is certain who they are; without it, those that the
-    directory or the members of the Raft group name. ``trusted`` are networks (``"10.1.0.0/16"``) whose hosts are
-    believed without a proof, as nodes of Orbit-RS must be, which have none.
-
-    ``authorize`` is asked for each invocation that comes over the wire, of a node or of a client, and for each call
-    that reads something of the cluster: given the :class:`~orbit_net.model.Invocation` or the call, it returns None, or
-    the reason why not. It must not block; :func:`~orbit_net.server.current_call` tells who asks. What it raises is
-    logged, and is a reason why not.
+    Args:
+        tls: TLS settings for both directions. Pass them to the server too, with ``client_verification`` set to
+            ``"required"`` or ``"optional"``.
+        secret: A shared secret for nodes without certificates, proved on each new connection. The node's server must
+            include :attr:`service`.
+        identify: Maps a peer to its node ID or None, instead of the default rule.
+        allow: Decides whether an authenticated node is a member. By default the directory or Raft decides.
+        authorize: Called with each remote :class:`~orbit_net.model.Invocation`, and each call that reads cluster state.
+            It returns None to allow it or a reason to deny it, and must not block. An exception is logged and denies.
+            :func:`~orbit_net.server.current_call` identifies the caller.
+        trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
     """
 
     _holds_secrets: ClassVar[bool] = True
@@ -60,7 +58,7 @@ class ClusterSecurity:
     authorize: Callable[[Invocation | ServerStream[Any, Any]], str | None] | None = None
     trusted: Collection[str] = ()
     service: MembershipService = field(init=False, repr=False, compare=False)
-    """What checks the secret of others, for the node's server; without a secret it knows nobody."""
+    """The gRPC service that verifies peers' secrets. Without a secret it rejects all."""
     _networks: tuple[Network, ...] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -73,7 +71,7 @@ class ClusterSecurity:
         object.__setattr__(self, "service", MembershipService(self.secret))
 
     def proves(self, peer: Peer, node_id: NodeId) -> bool:
-        """Whether it is certain that the other end is that node."""
+        """Return whether the peer is authenticated as ``node_id``."""
         if self.identify is not None:
             return self.identify(peer) == node_id
         if peer.identity is not None:
@@ -82,10 +80,10 @@ class ClusterSecurity:
         return (certificate is not None and certifies(certificate, node_id)) or self._trusts(peer.address)
 
     def accepts(self, server: Peer, node_id: NodeId) -> bool:
-        """Whether the server at the other end may be taken for that node.
+        """Return whether a client may accept this server as ``node_id``.
 
-        A certificate has to be the node's, for any of the same authority would do otherwise. Whoever knows the secret
-        is a node, and which one its address says.
+        With TLS alone, the certificate must identify that node, not merely come from the same CA. With a shared secret,
+        the handshake has authenticated the server, and its address identifies it.
         """
         return self.secret is not None or self.tls is None or self.proves(server, node_id)
 
@@ -93,17 +91,19 @@ class ClusterSecurity:
         if not self._networks or not isinstance(address, tuple):
             return False
         host = ip_address(address[0].partition("%")[0])
-        # A socket that takes both families shows the hosts of IPv4 as ::ffff:10.1.2.3 (RFC 4291 §2.5.5.2).
+        # A dual-stack socket reports IPv4 hosts as ::ffff:10.1.2.3 (RFC 4291 §2.5.5.2).
         host = getattr(host, "ipv4_mapped", None) or host
         return any(host in network for network in self._networks)
 
     def introduced(self, node_id: NodeId, settings: ChannelSettings) -> ChannelSettings:
-        """Return settings by which each connection begins with the proof that it is that node's, given a secret."""
+        """Return ``settings`` with the shared-secret handshake of ``node_id`` added, if there is a secret."""
         prover = self.prover(node_id)
         return settings if prover is None else replace(settings, authenticate=prover)
 
     def prover(self, node_id: NodeId) -> Prover | None:
-        """Return the same for the ``authenticate`` of a :class:`~orbit_net.client.ConnectionPool`; None without one."""
+        """Return the ``authenticate`` hook for a :class:`~orbit_net.client.ConnectionPool`, or None without a
+        secret.
+        """
         return None if self.secret is None else Prover(node_id, self.secret, tolerant=bool(self._networks))
 
 
@@ -117,13 +117,13 @@ def _networks(given: Any) -> tuple[Network, ...]:
 
 
 def tls_of(security: ClusterSecurity | None, tls: Tls | None) -> Tls | TlsConfig | None:
-    """Return the certificates for connections: those of the ``security``, or ``tls`` where there is none.
+    """Return the TLS settings of ``security``, or ``tls`` if there is no security.
 
-    Raises :class:`ConfigurationError` where both are given. Credentials are no such case: they were made of either.
+    Raises :class:`ConfigurationError` if both have a ``TlsConfig``. Already loaded credentials are passed through.
     """
     instance("security", security, ClusterSecurity)
     if security is None:
         return tls
     if isinstance(tls, TlsConfig):
-        raise ConfigurationError("give tls or security, not both: ClusterSecurity(tls=...) is the place for tls")
+        raise ConfigurationError("pass tls or security, not both; use ClusterSecurity(tls=...)")
     return security.tls if tls is None else tls

@@ -1,4 +1,4 @@
-"""Whether the other end of a call may speak for a node."""
+"""The check that a caller is the cluster member that it claims to be."""
 
 from __future__ import annotations
 
@@ -27,11 +27,10 @@ _log = logging.getLogger("orbit_net.security")
 
 @set_module("orbit_net.security")
 class MemberGate:
-    """Lets nobody speak for a node who is not known to be it, and counts in ``refused`` who has tried.
+    """Rejects callers that are not authenticated as the cluster member they name, and counts them in ``refused``.
 
-    ``own`` is this node, for which no other speaks, or None where it speaks to itself as to others; ``knows`` tells
-    which nodes belong to the cluster where ``security`` does not say it, None where each question says that. Without
-    ``security`` whoever names one of those is believed.
+    ``own`` is this node's ID, which no peer may claim, or None to allow that. ``knows`` decides membership unless
+    ``security`` has an ``allow`` rule. Without ``security``, the claimed name is not verified.
     """
 
     def __init__(
@@ -47,13 +46,13 @@ class MemberGate:
 
     @property
     def refused(self) -> int:
-        """How often somebody was refused."""
+        """The number of rejections."""
         return self._refusals.count
 
     def objection(self, peer: Peer, node_id: NodeId, *, known: bool | None = None) -> str | None:
-        """Return why ``peer`` may not speak for a node, or None; a refusal is counted and logged.
+        """Return why ``peer`` may not act as ``node_id``, or None. A rejection is counted and logged.
 
-        ``known`` is what ``knows`` would say, from those who have found it out.
+        ``known`` overrides the result of ``knows``.
         """
         reason = self._objection(peer, node_id, known)
         if reason is not None:
@@ -61,16 +60,16 @@ class MemberGate:
         return reason
 
     def _objection(self, peer: Peer, node_id: NodeId, known: bool | None = None) -> str | None:
-        # Whoever says something of this node to this node has made it up: a node knows itself.
+        # A remote message in this node's own name must be forged.
         if node_id == self._own:
-            return f"{node_id} is this node itself"
+            return f"the peer claims to be this node, {node_id}"
         security = self._security
         if security is not None and not security.proves(peer, node_id):
-            return f"it is not certain that this is {node_id}"
-        return None if self.includes(node_id, known=known) else f"{node_id} is no node of this cluster"
+            return f"the peer is not authenticated as {node_id}"
+        return None if self.includes(node_id, known=known) else f"{node_id} is not a member of this cluster"
 
     def includes(self, node_id: NodeId, *, known: bool | None = None) -> bool:
-        """Whether a name is that of a node of the cluster, whoever uses it; ``known`` as in :meth:`objection`."""
+        """Return whether ``node_id`` is a cluster member. ``known`` overrides the result of ``knows``."""
         if node_id == self._own:
             return True
         security = self._security
@@ -79,29 +78,29 @@ class MemberGate:
         return bool(self._knows and self._knows(node_id)) if known is None else known
 
     def check(self, call: ServerStream[Any, Any], node_id: NodeId) -> None:
-        """Raise :class:`GRPCError` with PERMISSION_DENIED where the client may not speak for a node."""
+        """Raise :class:`GRPCError` with PERMISSION_DENIED unless the caller may act as ``node_id``."""
         reason = self._objection(call.peer, node_id)
         if reason is not None:
             raise self.refusal(call.peer, reason)
 
     def refusal(self, peer: Peer, reason: str) -> GRPCError:
-        """Return the error for what ``peer`` may not do, for a ``reason`` of the caller's; it is counted and logged."""
+        """Count and log a rejection of ``peer``, and return the PERMISSION_DENIED error for it."""
         self._refusals.note(peer, reason)
         return GRPCError(Status.PERMISSION_DENIED, reason)
 
     @property
     def authorizes(self) -> bool:
-        """Whether :meth:`authorize` has somebody to ask."""
+        """Whether an ``authorize`` hook is configured."""
         return self._security is not None and self._security.authorize is not None
 
     def authorize(self, what: Invocation | ServerStream[Any, Any], peer: Peer) -> str | None:
-        """Return why ``peer`` may not have ``what`` it asks for, or None; a refusal is counted and logged."""
+        """Return why the ``authorize`` hook denies the request, or None. A rejection is counted and logged."""
         security = self._security
         if security is None or security.authorize is None:
             return None
         try:
             reason = security.authorize(what)
-        except BaseException as error:  # noqa: BLE001 - it is a user's
+        except BaseException as error:  # noqa: BLE001 - a user's hook may raise anything
             reraise_fatal(error)
             _log.error("authorize failed on %s", shown(what), exc_info=True)
             reason = f"authorize failed with {type(error).__name__}"

@@ -1,4 +1,4 @@
-"""``orbit.shared.MembershipService``: where a node without a certificate proves who it is."""
+"""The gRPC service ``orbit.shared.MembershipService``: the server side of the shared-secret handshake."""
 
 from __future__ import annotations
 
@@ -21,16 +21,15 @@ if TYPE_CHECKING:
 
 
 NONCE: Final = 32
-"""Bytes of a nonce: as many as the code has, so that none comes twice."""
+"""The size of a nonce in bytes, equal to that of the HMAC."""
 _TIME: Final = 10.0
-"""Seconds that the other end has for its proof."""
+"""Seconds to wait for the client's proof."""
 
 
 class MembershipService(MembershipServiceBase):
-    """Makes a connection that of a node which knows the ``secret``; nobody does where there is none.
+    """Authenticates a connection whose client proves that it knows ``secret``. Without a secret, all fail.
 
-    PERMISSION_DENIED for everybody else, with one text for whatever was wrong, and a line in the log once a minute and
-    host.
+    Every failure gets the same PERMISSION_DENIED error, and is logged once a minute per host.
     """
 
     def __init__(self, secret: ClusterSecret | None) -> None:
@@ -38,7 +37,7 @@ class MembershipService(MembershipServiceBase):
         self._refusals = RefusalLog()
 
     async def prove(self, stream: ServerStream[ProofProto, ProofProto]) -> None:
-        """Ask, check the answer, and answer in turn."""
+        """Send a challenge, verify the client's proof, and return the server's proof."""
         asked = token_bytes(NONCE)
         await stream.send_message(ProofProto(nonce=asked))
         proof = None
@@ -46,15 +45,15 @@ class MembershipService(MembershipServiceBase):
             proof = await stream.recv_message()
         answer = None if proof is None else self._answer(proof, asked)
         if answer is None:
-            self._refusals.note(stream.peer, "it has not proved that it belongs to the cluster")
-            raise GRPCError(Status.PERMISSION_DENIED, "the proof is not that of a node of this cluster")
+            self._refusals.note(stream.peer, "it failed the cluster secret handshake")
+            raise GRPCError(Status.PERMISSION_DENIED, "invalid proof of the cluster secret")
         node_id, code = answer
         stream.identify_peer(node_id)
         await stream.send_message(ProofProto(code=code))
 
     def _answer(self, proof: ProofProto, asked: bytes) -> tuple[NodeId, bytes] | None:
-        """Return the node that has proved itself, and what this side answers; or None."""
-        # Without a nonce of the node's own, this side's answer would be as old as its question.
+        """Return the authenticated node and the server's proof, or None."""
+        # Without the client's nonce, the server's proof could be replayed.
         if self._secret is None or len(proof.nonce) != NONCE:
             return None
         code = self._secret.answer(proof.code, asked, proof.nonce, proof.node)

@@ -1,4 +1,4 @@
-"""How a node proves on each new connection that it belongs to the cluster."""
+"""The client side of the shared-secret handshake, which runs on each new connection."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ _REQUEST: Final = HeaderTemplate(
 
 
 class Prover:
-    """Proves to the other end of a connection that this is ``node_id``, and has it prove that it knows the secret too.
+    """Authenticates this node as ``node_id`` on a connection, and verifies that the server knows the secret too.
 
-    It raises :class:`ConnectError` where that fails. ``tolerant`` lets a server pass that has no such service, as those
-    of Orbit-RS.
+    A failure raises :class:`ConnectError`. With ``tolerant``, a server without the service, such as Orbit-RS, is
+    accepted.
     """
 
     def __init__(self, node_id: NodeId, secret: ClusterSecret, *, tolerant: bool) -> None:
@@ -46,7 +46,7 @@ class Prover:
         self._codec = Codec()
 
     async def __call__(self, connection: Connection) -> None:
-        """Do both."""
+        """Run the handshake."""
         stream = connection.open_stream(_REQUEST)
         try:
             question = await self._receive(stream)
@@ -70,14 +70,14 @@ class Prover:
         try:
             return None if data is None else self._codec.decode(data, ProofProto)
         except DecodeError as error:
-            raise ConnectError(f"the answer to a proof is broken: {error}") from error
+            raise ConnectError(f"malformed response in the cluster secret handshake: {error}") from error
 
     @staticmethod
     def _refusal(connection: Connection, stream: Stream) -> ConnectError:
         if stream.failure is not None:
-            return ConnectError(f"{connection.peer} has not let this node prove itself: {stream.failure.message}")
+            return ConnectError(f"the cluster secret handshake with {connection.peer} failed: {stream.failure.message}")
         outcome = outcome_of(stream.trailers, stream.headers)
         if outcome.status is Status.UNIMPLEMENTED:
             text = "does not check the secret of the cluster: its server needs security.service among its services"
             return ConnectError(f"{connection.peer} {text}")
-        return ConnectError(f"{connection.peer} does not take this for a node: {outcome.message}")
+        return ConnectError(f"{connection.peer} rejected this node: {outcome.message}")

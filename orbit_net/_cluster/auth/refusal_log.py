@@ -1,4 +1,4 @@
-"""Who was refused, and why: counted always, and told to the log now and then."""
+"""Counting and rate-limited logging of rejected peers."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ _log = logging.getLogger("orbit_net.security")
 
 
 class RefusalLog:
-    """Tells the log of each host once a minute, for strangers come as often as they like; ``count`` has them all."""
+    """Counts all rejections in ``count``, and logs them at most once a minute per host."""
 
     def __init__(self) -> None:
         self.count = 0
         self._hosts = KeyedLogRateLimiter()
 
     def note(self, peer: Peer, reason: str) -> None:
-        """Take note of a refusal."""
+        """Record a rejection."""
         self.count += 1
         host = peer.host
         count = self._hosts.count(host, anyio.current_time())
         if count:
             extra = {"peer": host, "refused": count}
-            _log.warning("%s was refused %d times, the last time because %s", peer, count, reason, extra=extra)
+            _log.warning("rejected %d requests from %s; the latest reason: %s", count, peer, reason, extra=extra)
 
     def __repr__(self) -> str:
         return f"<RefusalLog, {self.count} refused>"

@@ -1,4 +1,4 @@
-"""How long a node may run what it was given: one life of the node, which is one lease."""
+"""Node incarnations and actor claims, which limit how long a node may run an actor."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from orbit_net._base.public import set_module
 
 @set_module("orbit_net.directory")
 class Incarnation:
-    """One lease of one node. Everything that is activated under it ends with it, and nothing begins after ``until``.
+    """One lease of one node. Actors activated under it end with it, and no turn starts after ``until``.
 
-    ``until`` is the safe time, in the event loop's seconds: before it, no other node can have been given an actor of
-    this one. It is looked at when something is to begin, for timers of a process that stood still are late. What has
-    ended does not come back, whatever etcd says later: some of its actors have ended already.
+    ``until`` is a safe expiry on the event loop's clock: before it, no other node can own one of these actors. It is
+    checked before each turn, because timers fire late in a paused process. Once ended, an incarnation stays ended.
     """
 
     __slots__ = ("lease", "until")
@@ -24,16 +23,16 @@ class Incarnation:
         self.until = until
 
     def prolong(self, until: float) -> None:
-        """Take notice that the lease was renewed; no effect on one that has ended."""
+        """Extend the incarnation after a lease renewal, unless it has ended."""
         if self.until < until and self.until != -inf:
             self.until = until
 
     def end(self) -> None:
-        """Let nothing begin any more."""
+        """End the incarnation permanently."""
         self.until = -inf
 
     def is_over(self, now: float) -> bool:
-        """Whether it has ended, by the time or by :meth:`end`."""
+        """Return whether the incarnation has expired or was ended by :meth:`end`."""
         if now < self.until:
             return False
         self.until = -inf
@@ -46,9 +45,9 @@ class Incarnation:
 @set_module("orbit_net.directory")
 @dataclass(frozen=True, slots=True)
 class ActorClaim:
-    """The right of this node to run one actor, for as long as the ``incarnation`` lasts.
+    """This node's right to run one actor for as long as ``incarnation`` lasts.
 
-    ``fence`` is larger than that of every earlier claim on the actor, on whatever node.
+    ``fence`` is a fencing token: it is greater than that of every earlier claim on the actor, on any node.
     """
 
     incarnation: Incarnation

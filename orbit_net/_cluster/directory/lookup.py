@@ -1,4 +1,4 @@
-"""A directory as the other layers ask it: whatever it raises, the question has an answer."""
+"""A wrapper that isolates the cluster layer from exceptions and invalid results of a user's directory."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _log: Final = logging.getLogger("orbit_net.directory")
 
 
 class Lookup:
-    """Asks a directory or a resolver, which may be a user's own, for tasks that serve everybody.
+    """Calls a directory or resolver on behalf of shared tasks, which must survive its failures.
 
-    Its :class:`OrbitError` is an answer. Anything else, and an answer of another type, is logged with its traceback and
-    becomes a :class:`ClusterError` of that one question; where there is nobody to raise it to, it is left at the log.
+    An :class:`OrbitError` propagates. Any other exception, or a result of the wrong type, is logged and becomes a
+    :class:`ClusterError` for that lookup, or a default result in the methods that cannot raise.
     """
 
     __slots__ = ("_caches", "_directory", "_failing", "leased")
@@ -41,10 +41,10 @@ class Lookup:
     def __init__(self, directory: Directory | NodeResolver) -> None:
         self._directory: Any = directory
         self._failing = LogRateLimiter(OUTAGE)
-        # A resolver of a user's need only have the two questions of :class:`NodeResolver`.
+        # A user's resolver needs only the two methods of :class:`NodeResolver`.
         self._caches = hasattr(directory, "cached_owner")
         self.leased = hasattr(directory, "claim")
-        """Whether nodes live under leases there: see :class:`~orbit_net.directory.LeasedDirectory`."""
+        """Whether the directory has leases; see :class:`~orbit_net.directory.LeasedDirectory`."""
 
     async def resolve_node(self, node_id: NodeId) -> str:
         """Return the target of a node. Raises :class:`OrbitError`."""
@@ -55,60 +55,60 @@ class Lookup:
         return await self._ask(self._directory.resolve_addressable, reference, NodeId)
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor, of a directory with leases. Raises :class:`OrbitError`."""
+        """Return this node's claim on an actor, from a directory with leases. Raises :class:`OrbitError`."""
         return await self._ask(self._directory.claim, reference, _CLAIM)
 
     def incarnation_of(self, node_id: NodeId) -> int:
-        """Return the number of a node's present life; 0 where it is not known, or there are no leases."""
+        """Return the ID of a node's current incarnation, or 0 if it is unknown or there are no leases."""
         if not self.leased:
             return 0
         try:
             return _checked(self._directory.incarnation_of(node_id), int)
         except BaseException as error:  # noqa: BLE001 - a directory may be a user's
-            self._note(error, node_id)
+            self._log_failure(error, node_id)
             return 0
 
     def knows(self, node_id: NodeId) -> bool:
-        """Whether a node belongs to the cluster; yes where the directory does not say."""
+        """Return whether a node is a member. True if the directory has no such method."""
         try:
             return bool(getattr(self._directory, "knows", _always)(node_id))
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, node_id)
+            self._log_failure(error, node_id)
             return False
 
     def nodes(self) -> list[NodeInfo]:
-        """Return the nodes that are listed; none where the directory has no list."""
+        """Return the listed nodes, or an empty list if the directory has none."""
         try:
             return [info for info in getattr(self._directory, "nodes", ()) if isinstance(info, NodeInfo)]
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, "its nodes")
+            self._log_failure(error, "its nodes")
             return []
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the node that owns an actor which these do not take. Raises :class:`OrbitError`."""
+        """Return an actor's owner, placing it outside ``without`` if needed. Raises :class:`OrbitError`."""
         if not hasattr(self._directory, "resolve_elsewhere"):
             await self.release(reference)
             return await self.resolve_addressable(reference)
         return await self._ask(partial(self._directory.resolve_elsewhere, without=without), reference, NodeId)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Let go of an actor."""
+        """Release an actor. A failure is only logged."""
         try:
             await self._directory.release(reference)
         except OrbitError as error:
-            _log.warning("%s was not released: %s", reference, error)
+            _log.warning("failed to release %s: %s", reference, error)
         except BaseException as error:  # noqa: BLE001 - a directory may be a user's
-            self._note(error, reference)
+            self._log_failure(error, reference)
 
     def cached_owner(self, reference: AddressableReference) -> NodeId | None:
-        """Return the owner if it is known without asking anybody; None of a resolver that has no such method."""
+        """Return an actor's owner if it is known without I/O, or None."""
         if not self._caches:
             return None
         try:
             owner = self._directory.cached_owner(reference)
             return owner if owner is None else _checked(owner, NodeId)
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, reference)
+            self._log_failure(error, reference)
             return None
 
     def candidates(self, reference: AddressableReference) -> list[NodeId]:
@@ -118,42 +118,42 @@ class Lookup:
         try:
             return list(self._directory.candidates(reference))
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, reference)
+            self._log_failure(error, reference)
             return []
 
     def has_room(self, active: int) -> bool:
-        """Whether this node may host another actor; yes where the directory does not say."""
+        """Return whether this node has capacity for another actor. True if the directory has no such method."""
         try:
             return bool(getattr(self._directory, "has_room", _always)(active))
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, "whether there is room")
+            self._log_failure(error, "the capacity check")
             return True
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Pass on that a node sends the actor's messages on."""
+        """Report that a node has forwarded a message for an actor that it was thought to own."""
         if observed.directory is not None:
-            from orbit_net._base.observe.directory import OwnerChanged  # noqa: PLC0415 - few observe
+            from orbit_net._base.observe.directory import OwnerChanged  # noqa: PLC0415 - loaded only when observed
 
             after = None if found is None else str(found)
             observed.directory.tell(OwnerChanged(reference, str(node_id), after))
         try:
             self._directory.disowned(reference, node_id, found=found)
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, reference)
+            self._log_failure(error, reference)
 
     def forget(self, reference: AddressableReference) -> None:
-        """Pass on that the owner has to be looked for again."""
+        """Evict an actor from the directory's owner cache."""
         try:
             self._directory.forget(reference)
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, reference)
+            self._log_failure(error, reference)
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Pass on what a node says of itself."""
+        """Pass on a node's status announcement."""
         try:
             self._directory.node_status(node_id, status)
         except BaseException as error:  # noqa: BLE001 - likewise
-            self._note(error, node_id)
+            self._log_failure(error, node_id)
 
     async def _ask(self, question: Callable[[Any], Awaitable[Any]], about: object, kind: type[Answer]) -> Answer:
         try:
@@ -161,13 +161,13 @@ class Lookup:
         except OrbitError:
             raise
         except BaseException as error:
-            self._note(error, about)
-            raise ClusterError(f"the directory failed on {about} with {type(error).__name__}") from error
+            self._log_failure(error, about)
+            raise ClusterError(f"the directory raised {type(error).__name__} for {about}") from error
 
-    def _note(self, error: BaseException, about: object) -> None:
+    def _log_failure(self, error: BaseException, about: object) -> None:
         reraise_fatal(error)
         level = self._failing.level(anyio.current_time(), logging.ERROR)
-        _log.log(level, "%r failed on %s", self._directory, about, exc_info=error)
+        _log.log(level, "directory %r failed for %s", self._directory, about, exc_info=error)
 
     def __repr__(self) -> str:
         return f"<Lookup in {self._directory!r}>"
@@ -179,5 +179,5 @@ def _always(_: object) -> bool:
 
 def _checked(answer: Any, kind: type[Answer]) -> Answer:
     if not isinstance(answer, kind):
-        raise TypeError(f"a directory answers with {getattr(kind, '__name__', kind)}, not {type(answer).__name__}")
+        raise TypeError(f"the directory must return {getattr(kind, '__name__', kind)}, not {type(answer).__name__}")
     return answer

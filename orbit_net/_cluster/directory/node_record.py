@@ -1,4 +1,4 @@
-"""A node as directories keep it, in etcd or in a log: whoever can write there is not believed to have written sense."""
+"""Encoding and validation of the node records that directories store, in etcd or in a log."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from orbit_net.proto.orbit.shared import NodeInfoProto
 
 _CODEC: Final = Codec()
 
-_LONGEST: Final = 65_536
-"""Bytes of a node: room for a thousand actor types, and few enough to be read again and again."""
+_MAX_BYTES: Final = 65_536
+"""Maximum size of a node record in bytes: enough for a thousand actor types."""
 
 
 def encode_node(info: NodeInfo) -> bytes:
-    """Return what is kept of a node."""
+    """Encode a node record."""
     return _CODEC.encode(NodeInfoConverter.to_proto(info), NodeInfoProto)
 
 
 def decode_node(data: bytes) -> NodeInfo:
-    """Return the node that was kept. Raises :class:`DecodeError` for what is none, or could not be connected to."""
-    if len(data) > _LONGEST:
-        raise DecodeError(f"NodeInfoProto: it has {len(data)} bytes; at most {_LONGEST} are allowed")
+    """Decode a node record. Raises :class:`DecodeError` if it is malformed or has no valid TCP address."""
+    if len(data) > _MAX_BYTES:
+        raise DecodeError(f"NodeInfoProto: it has {len(data)} bytes; at most {_MAX_BYTES} are allowed")
     info = NodeInfoConverter.from_proto(_CODEC.decode(data, NodeInfoProto))
     if not info.id.key.isprintable() or not info.id.namespace.isprintable():
         raise DecodeError("NodeInfoProto.id: it holds characters that cannot be printed")
@@ -32,7 +32,7 @@ def decode_node(data: bytes) -> NodeInfo:
         address = parse_address(info.target)
     except ConfigurationError as error:
         raise DecodeError(f"NodeInfoProto.url: {error}") from None
-    # unix:/run/docker.sock is a target too, and nothing of another machine's.
+    # Reject targets such as unix:/run/docker.sock, which would point at the reader's own machine.
     if not isinstance(address, TcpAddress):
-        raise DecodeError(f"NodeInfoProto.url: {info.url!r} is no host")
+        raise DecodeError(f"NodeInfoProto.url: {info.url!r} is not a TCP host")
     return info

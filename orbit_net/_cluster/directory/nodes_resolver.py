@@ -1,4 +1,4 @@
-"""The nodes of an Orbit cluster as a target."""
+"""A name resolver that balances a channel over the nodes of an Orbit cluster."""
 
 from __future__ import annotations
 
@@ -17,22 +17,27 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class NodeListing(Protocol):
-    """What is asked of a directory: those of :mod:`orbit_net.directory` have it."""
+    """The part of a directory that :class:`NodesResolver` uses. Those of :mod:`orbit_net.directory` implement it."""
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """The nodes that are known now."""
+        """The currently known nodes."""
 
     def subscribe(self, change: Callable[[NodeId, NodeStatus], None]) -> Callable[[], None]:
-        """Have ``change`` called for each node whose status changes; return what ends that."""
+        """Call ``change`` whenever a node's status changes. Returns a function that unsubscribes."""
 
 
 @set_module("orbit_net.client")
 class NodesResolver:
-    """The active nodes of a directory, or those of them that host the actor type ``hosting``; changes count at once.
+    """A resolver whose endpoints are the active nodes of a cluster directory. Changes apply immediately.
 
-    ``tags`` leave those out that do not have all of them: ``tags={"zone": "a"}`` are the nodes nearby. A node keeps its
-    place on rings by its id, wherever it runs. A tag ``weight`` of its capabilities is its weight.
+    A node's hash ring position depends on its ID, not its address. Its tag ``weight`` sets its weight.
+
+    Args:
+        directory: The source of the nodes.
+        hosting: Include only nodes that host this actor type.
+        tags: Include only nodes that have all these tags, such as ``{"zone": "a"}``.
+        authority: The ``:authority`` of the channel's calls.
 
     Example::
 
@@ -53,8 +58,8 @@ class NodesResolver:
         self.authority = authority
 
     async def resolve(self) -> Resolution:
-        """Return the nodes that take work. Does not wait."""
-        # In an order of its own: a directory that lists the same nodes otherwise has changed nothing.
+        """Return the matching active nodes as endpoints. Does not wait."""
+        # Sort, so that a mere reordering in the directory is not a change.
         nodes = sorted(filter(self._wanted, self._directory.nodes), key=lambda node: str(node.id))
         return Resolution(endpoints=tuple(map(_endpoint, nodes)))
 
@@ -64,7 +69,7 @@ class NodesResolver:
         return node.status is NodeStatus.ACTIVE and hosts and offers.has_tags(self._tags)
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Have ``changed()`` called when a node joins, drains or is gone."""
+        """Call ``changed()`` whenever a node joins, drains or stops. Returns a function that unsubscribes."""
         return self._directory.subscribe(lambda _id, _status: changed())
 
     def __repr__(self) -> str:
@@ -81,7 +86,7 @@ def _endpoint(node: NodeInfo) -> ResolvedEndpoint:
 
 
 def _weight(tag: str | None) -> float:
-    """Return the weight that a tag says; a tag that says none must not take the node out of service."""
+    """Parse a weight tag. An invalid one gives 1, so that it cannot take the node out of service."""
     try:
         weight = 1.0 if tag is None else float(tag)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Which node an actor goes to: rendezvous hashing among those that may have it. Pure, and the same on every node."""
+"""Actor placement by rendezvous hashing over the eligible nodes. It is deterministic, so all nodes agree."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 
 Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
-"""Whether a node that hosts the type of an actor may have this one. Must not block, and be the same on every node."""
+"""A predicate that decides whether a node may host an actor. It must not block, and must be the same on every node."""
 
 
 def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
-    """Return a placement that puts the actors of some types on nodes with certain tags only.
+    """Return a placement that restricts actor types to the nodes with given tags.
 
     Example::
 
@@ -33,7 +33,7 @@ def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
 
 
 def can_host(info: NodeInfo, reference: AddressableReference, placement: Placement | None = None) -> bool:
-    """Whether a node takes new actors of this type, and this one."""
+    """Return whether a node is eligible for a new activation of this actor."""
     capabilities = info.capabilities
     return (
         info.status is NodeStatus.ACTIVE
@@ -44,12 +44,12 @@ def can_host(info: NodeInfo, reference: AddressableReference, placement: Placeme
 
 
 def choose(reference: AddressableReference, nodes: Iterable[NodeId]) -> NodeId | None:
-    """Return the node with the highest hash of node and actor, or None of no nodes.
+    """Return the node with the highest hash of node and actor, or None if there are no nodes.
 
-    A node that leaves moves only its own actors, and evenly to the rest (Thaler and Ravishankar, *Using name-based
-    mappings to increase hit rates*, 1998).
+    Removing a node moves only its own actors, evenly to the rest (Thaler and Ravishankar, *Using name-based mappings to
+    increase hit rates*, 1998).
     """
-    # With the kind of its key: the text 42 and the number 42 are two actors.
+    # Include the key's type: the string "42" and the integer 42 are different actors.
     actor = f"{reference.addressable_type}\0{type(reference.key).__name__}\0{reference.key}"
     return max(nodes, key=lambda node: (_weight(f"{node}\0{actor}"), node), default=None)
 

@@ -1,4 +1,4 @@
-"""What the rest of the library asks of a directory."""
+"""The interfaces of a cluster directory."""
 
 from __future__ import annotations
 
@@ -14,74 +14,74 @@ if TYPE_CHECKING:
 
 
 NodeChange: TypeAlias = Callable[[NodeId, NodeStatus], None]
-"""Told of each node that joins (ACTIVE), drains (DRAINING) or is gone (STOPPED). Must not block."""
+"""A callback for a node that joins (ACTIVE), drains (DRAINING) or leaves (STOPPED). It must not block."""
 
 
 @set_module("orbit_net.directory")
 class NodeResolver(Protocol):
-    """Where nodes are, and which node owns an actor."""
+    """The interface that maps actors to their nodes, and nodes to their addresses."""
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the target of a node, as a channel takes it. Raises :class:`NodeNotFound`."""
+        """Return a node's channel target. Raises :class:`NodeNotFound`."""
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        """Return the node that owns an actor, placing it first where nobody does.
+        """Return the node that owns an actor, placing the actor first if it has no owner.
 
-        Raises :class:`AddressableNotFound` when no active node hosts the type.
+        Raises :class:`AddressableNotFound` if no active node hosts the type.
         """
 
 
 @set_module("orbit_net.directory")
 class Directory(NodeResolver, Protocol):
-    """What a node of actors needs beside that."""
+    """The directory interface that an actor node needs: resolution, membership and status changes."""
 
     def knows(self, node_id: NodeId) -> bool:
-        """Whether a node belongs to the cluster, as far as that is known here."""
+        """Return whether a node is a cluster member, according to local state."""
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the owner of an actor that these nodes do not take, placing it on another one if it was on this node.
+        """Return an actor's owner outside ``without``, moving the actor if this node owned it.
 
-        Raises :class:`AddressableNotFound` when there is none.
+        Raises :class:`AddressableNotFound` if there is no eligible node.
         """
 
     def cached_owner(self, reference: AddressableReference) -> NodeId | None:
-        """Return the owner if it is known without asking anybody."""
+        """Return an actor's owner if it is known without I/O, or None."""
 
     def has_room(self, active: int) -> bool:
-        """Whether this node may host another actor beside the ``active`` ones, by what is known of it here."""
+        """Return whether this node has capacity for another actor in addition to ``active`` ones."""
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Take notice that ``node_id`` itself sends the actor's messages on, and where it was ``found`` if so."""
+        """Record that ``node_id`` forwarded a message for the actor, and where it was ``found``, if known."""
 
     def forget(self, reference: AddressableReference) -> None:
-        """Look again, with whoever knows, at the next question for this actor."""
+        """Discard any cached owner of the actor."""
 
     async def release(self, reference: AddressableReference) -> None:
-        """Let go of an actor that this node owned and has deactivated."""
+        """Release an actor that this node owned and has deactivated."""
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Say that this node drains, or has stopped."""
+        """Publish that this node is draining or has stopped."""
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Take notice of what a node says of itself."""
+        """Record a node's announcement of its own status."""
 
     def others(self) -> tuple[NodeId, ...]:
-        """The nodes that have to be told of this one's status, because nothing else tells them."""
+        """Return the nodes to which this node must announce its status directly."""
 
     def subscribe(self, change: NodeChange) -> Callable[[], None]:
-        """Have ``change`` called from now on; return what ends that."""
+        """Call ``change`` whenever a node's status changes. Returns a function that unsubscribes."""
 
 
 @set_module("orbit_net.directory")
 class LeasedDirectory(Directory, Protocol):
-    """A directory whose nodes live under leases: it may give an actor to another node when the owner's has run out."""
+    """A directory in which nodes hold leases, so that an actor can move when its owner's lease expires."""
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor, or None when it was not given to it, or to an earlier life of it.
+        """Return this node's claim on an actor, or None unless the actor is assigned to its current incarnation.
 
-        Asked before each activation, and never while the actor runs here. Raises :class:`LeaseExpired` while this node
+        Called before each activation, never while the actor is active here. Raises :class:`LeaseExpired` if this node
         has no lease.
         """
 
     def incarnation_of(self, node_id: NodeId) -> int:
-        """Return a number for the present life of a node, or 0 where that is not known."""
+        """Return the ID of a node's current incarnation, or 0 if it is unknown."""

@@ -1,4 +1,4 @@
-"""A directory that is a list: every node is given the same one."""
+"""The static directory: a fixed list of nodes, which every node is given."""
 
 from __future__ import annotations
 
@@ -25,24 +25,27 @@ if TYPE_CHECKING:
 _now = partial(datetime.now, UTC)
 
 _OWNERS: Final = 16_384
-"""Actors whose node is remembered, which takes a tenth of the time of the hash."""
+"""Size of the owner cache. A hit takes a tenth of the time of the hash."""
 _SHORT_NAME: Final = 128
-"""Characters of the names of those."""
+"""Maximum length of an actor reference in that cache."""
 _REMEMBERED: Final = 65_536
-"""Actors of which it is remembered that their node has sent them away."""
+"""Maximum actors for which the nodes that declined them are retained."""
 
 
 @set_module("orbit_net.directory")
 class StaticNodeResolver:
-    """Places each actor by a hash over the listed active nodes that host its type, so that no node need ask another.
+    """A directory that places actors by hashing over a fixed list of nodes, without any shared state.
 
-    ``local`` is the node that uses this list; ``placement`` says which nodes may have an actor, the same on all of them
-    (:func:`~orbit_net.directory.by_tags`). A node that drains tells the others itself, and an
-    :class:`~orbit_net.messaging.ActorNode` asks it until it is back. Nothing is shared: while one node has heard of
-    that and another has not, messages are rerouted; and the actors of a node that *crashed* stay where they are,
-    because a list cannot know whether a silent node is dead: for that use the etcd directory, or list nodes with a
-    ``lease``. Such a node counts as stopped from the moment that its lease is over, by ``clock``, until it is listed
-    with another one (:meth:`add`).
+    A draining node notifies the others directly, and messages are rerouted until all know. An
+    :class:`~orbit_net.messaging.ActorNode` then polls it until it returns. The actors of a *crashed* node do not move,
+    because a list cannot detect crashes. For that, use the etcd directory, or list nodes with a ``lease``: such a node
+    counts as stopped from its expiry until :meth:`add` lists it with a new one.
+
+    Args:
+        nodes: The cluster's nodes.
+        local: The ID of the node that uses this directory.
+        placement: Restricts which nodes may host an actor. It must be the same on all nodes.
+        clock: Returns the current time, for lease expiry.
     """
 
     def __init__(
@@ -64,31 +67,31 @@ class StaticNodeResolver:
         self._clock = clock
         self._sent_away: BoundedDict[AddressableReference, frozenset[NodeId]] = BoundedDict(_REMEMBERED)
         self._owners: BoundedDict[AddressableReference, NodeId] = BoundedDict(_OWNERS)
-        """What the hash has given, until something changes."""
+        """Cached placements, cleared whenever the list changes."""
         self._subscribers = Subscribers()
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """The list as it is now."""
+        """The current list of nodes."""
         self._end_leases()
         return tuple(self._nodes.values())
 
     def add(self, info: NodeInfo) -> None:
-        """List a further node, or another address of a listed one."""
+        """Add a node, or replace the entry of a listed one."""
         self._nodes[info.id] = info
         self._leased = self._leased or info.lease is not None
         self._owners.clear()
         self._subscribers.notify(info.id, info.status)
 
     def _end_leases(self) -> None:
-        """Notice whose lease is over: nothing watches the time here, so whoever asks finds it out."""
+        """Mark the nodes with expired leases as stopped. There is no timer, so lookups call this."""
         now = self._clock()
         for info in list(self._nodes.values()):
             if info.lease is not None and info.lease.is_expired(now):
                 self.node_status(info.id, NodeStatus.STOPPED)
 
     def remove(self, node_id: NodeId) -> None:
-        """Take a node off the list; no effect on one that is not there."""
+        """Remove a node from the list, if it is listed."""
         if self._nodes.pop(node_id, None) is not None:
             self._owners.clear()
             self._subscribers.notify(node_id, NodeStatus.STOPPED)
@@ -101,13 +104,13 @@ class StaticNodeResolver:
         """Return the target of a listed node. Raises :class:`NodeNotFound`."""
         info = self._nodes.get(node_id)
         if info is None:
-            raise NodeNotFound(f"the node {node_id} is not among the {len(self._nodes)} that are listed")
+            raise NodeNotFound(f"the node {node_id} is not among the {len(self._nodes)} listed nodes")
         return info.target
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        """Return the node that the hash gives.
+        """Return the node that the hash selects for an actor.
 
-        Raises :class:`AddressableNotFound` when no active node has the type, ``retryable`` if one may come back.
+        Raises :class:`AddressableNotFound` if no active node hosts the type. It is ``retryable`` if one may return.
         """
         owner = self.cached_owner(reference)
         if owner is None:
@@ -115,9 +118,9 @@ class StaticNodeResolver:
         return owner
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the node that the hash gives among the others, and pass over these for this actor from now on.
+        """Return the node that the hash selects outside ``without``, and skip those nodes for this actor from now on.
 
-        Raises :class:`AddressableNotFound` when there is no other.
+        Raises :class:`AddressableNotFound` if there is no other node.
         """
         owner = choose(reference, [node for node in self._hosts(reference) if node not in without])
         if owner is None:
@@ -126,20 +129,20 @@ class StaticNodeResolver:
         return owner
 
     def cached_owner(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node that the hash gives."""
+        """Return the node that the hash selects for an actor, or None if none is eligible."""
         if self._leased:
             self._end_leases()
         owner = self._owners.get(reference)
         if owner is None:
             owner = self._choose(reference)
-            # Whoever asks for ever new actors with long names is not to fill the memory.
+            # Do not let long actor names fill the cache.
             if owner is not None and len(str(reference)) <= _SHORT_NAME:
                 self._owners[reference] = owner
         return owner
 
     def _choose(self, reference: AddressableReference) -> NodeId | None:
         away, nodes = self._sent_away.get(reference, frozenset()), self._hosts(reference)
-        # Nodes that all send it away contradict each other: better ask one of them again than none.
+        # If all nodes have declined the actor, try one of them again.
         return choose(reference, [node for node in nodes if node not in away] or nodes)
 
     def _hosts(self, reference: AddressableReference) -> list[NodeId]:
@@ -156,8 +159,8 @@ class StaticNodeResolver:
 
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
         error = AddressableNotFound(reason)
-        # All that have it may have left and come back, as when each is restarted in its turn. Whoever leaves as well
-        # does not wait for that, or nodes that are stopped together would wait for each other.
+        # The eligible nodes may return, as in a rolling restart. A node that is itself stopping does not wait for that,
+        # or nodes that stop together would wait for each other.
         own = None if self._local is None else self._nodes.get(self._local)
         error.retryable = (own is None or own.status is NodeStatus.ACTIVE) and any(
             info.status is not NodeStatus.ACTIVE and can_host(_as_active(info), reference, self._placement)
@@ -166,12 +169,12 @@ class StaticNodeResolver:
         return error
 
     def has_room(self, active: int) -> bool:
-        """Whether the local node may host another actor beside so many; always where its listing names no limit."""
+        """Return whether the local node has capacity for another actor in addition to ``active`` ones."""
         info = None if self._local is None else self._nodes.get(self._local)
         return info is None or info.capabilities.has_room(active)
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Pass over a node for this actor, because it sends it away, until that node says ACTIVE again."""
+        """Skip ``node_id`` for this actor, which it has forwarded, until that node announces ACTIVE again."""
         self._pass_over(reference, (self._sent_away.get(reference, frozenset()) | {node_id}) - {found})
 
     def _pass_over(self, reference: AddressableReference, nodes: frozenset[NodeId]) -> None:
@@ -179,26 +182,26 @@ class StaticNodeResolver:
         self._owners.pop(reference, None)
 
     def forget(self, reference: AddressableReference) -> None:
-        """Nothing is cached, so there is nothing to forget."""
+        """Do nothing: placement follows from the list alone."""
 
     async def release(self, reference: AddressableReference) -> None:
-        """Nothing is held, so there is nothing to let go."""
+        """Do nothing: a static directory records no ownership."""
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Note the status of the local node."""
+        """Set the status of the local node."""
         if self._local is not None:
             self.node_status(self._local, status)
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Note what a node says of itself; one that is not listed is ignored."""
+        """Record a node's announcement of its status. An unlisted node is ignored."""
         info = self._nodes.get(node_id)
         if info is None or info.status is status:
             return
         if status is NodeStatus.ACTIVE and info.lease is not None and info.lease.is_expired(self._clock()):
-            return  # it is there, and its actors may be elsewhere
+            return  # its lease has expired, so its actors may be elsewhere
         self._nodes[node_id] = replace(info, status=status)
         self._owners.clear()
-        # It has begun anew, and what it sent away when it left it takes again.
+        # The node has restarted and accepts the actors that it declined while draining.
         if status is NodeStatus.ACTIVE:
             for reference, away in list(self._sent_away.items()):
                 if left := away - {node_id}:
@@ -208,14 +211,14 @@ class StaticNodeResolver:
         self._subscribers.notify(node_id, status)
 
     def others(self) -> tuple[NodeId, ...]:
-        """Every listed node but this one and those that have stopped."""
+        """Return all listed nodes except this one and the stopped ones."""
         self._end_leases()
         return tuple(
             info.id for info in self._nodes.values() if info.id != self._local and info.status is not NodeStatus.STOPPED
         )
 
     def subscribe(self, change: NodeChange) -> Callable[[], None]:
-        """Have ``change`` called for each node whose status changes; return what ends that."""
+        """Call ``change`` whenever a node's status changes. Returns a function that unsubscribes."""
         return self._subscribers.add(change)
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Those who want to know of nodes that come and go."""
+"""The subscribers to a directory's node status changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _log: Final = logging.getLogger("orbit_net.directory")
 
 
 class Subscribers:
-    """Tells each of them everything, in the order of subscription; what one raises is logged and keeps no other out."""
+    """Notifies callbacks in subscription order. An exception in one is logged and does not affect the others."""
 
     __slots__ = ("_changes",)
 
@@ -30,24 +30,30 @@ class Subscribers:
         return len(self._changes)
 
     def add(self, change: NodeChange) -> Callable[[], None]:
-        """Have ``change`` called from now on; return what ends that."""
+        """Subscribe ``change``, and return a function that unsubscribes it."""
         key = object()
         self._changes[key] = change
         return lambda: self._changes.pop(key, None) and None
 
     def notify(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Tell all of them that a node has a status."""
+        """Notify all subscribers of a node's status."""
         if observed.directory is not None:
-            from orbit_net._base.observe.directory import NodeChanged  # noqa: PLC0415 - few observe
+            from orbit_net._base.observe.directory import NodeChanged  # noqa: PLC0415 - loaded only when observed
 
             observed.directory.tell(NodeChanged(str(node_id), status.name))
-        # A copy, since one that is told may end its subscription.
+        # Copy, since a callback may unsubscribe.
         for change in list(self._changes.values()):
             try:
                 change(node_id, status)
-            except BaseException as error:  # noqa: BLE001 - it is a user's
+            except BaseException as error:  # noqa: BLE001 - a user's callback may raise anything
                 reraise_fatal(error)
-                _log.error("%r failed on hearing that %s is %s", change, node_id, status.name, exc_info=True)
+                _log.error(
+                    "directory subscriber %r failed for node %s with status %s",
+                    change,
+                    node_id,
+                    status.name,
+                    exc_info=True,
+                )
 
     def __repr__(self) -> str:
         return f"<Subscribers, {len(self._changes)}>"

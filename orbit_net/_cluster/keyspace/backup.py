@@ -1,4 +1,4 @@
-"""A snapshot as a file of its own: with a checksum, as etcd's has one."""
+"""The key space's backup file format: a snapshot followed by a SHA-256 checksum, as in etcd."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 _PAGE: Final = 512
-"""What the size of the data is a multiple of: by what is left over, etcdctl knows that a checksum follows."""
+"""The data is padded to a multiple of this size. etcdctl detects the checksum by the remainder."""
 _CHECKSUM: Final = 32
 _PIECE: Final = 1_048_576
 
@@ -33,10 +33,10 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def read_backup(path: Path) -> Keyspace:
-    """Return the key space that a member has saved into a file.
+    """Load a key space from a snapshot file.
 
-    Raises :class:`OSError`, and :class:`DecodeError` for a file that is cut, changed, of a newer format, or not of
-    this kind: etcd's own snapshots are databases.
+    Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or not ours.
+    Snapshots made by etcd itself are not supported.
     """
     size = path.stat().st_size - _CHECKSUM
     keyspace = Keyspace()
@@ -58,7 +58,7 @@ def read_backup(path: Path) -> Keyspace:
         for _ in pieces():
             pass
         if size < 0 or size % _PAGE or file.read() != digest.digest():
-            raise DecodeError(f"{path} was cut or changed: its checksum is wrong")
+            raise DecodeError(f"{path} is truncated or corrupt: checksum mismatch")
         file.seek(0)
         for _ in keyspace.restore_pieces(pieces()):
             pass

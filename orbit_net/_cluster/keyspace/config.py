@@ -1,4 +1,4 @@
-"""The settings of a key space's server."""
+"""Configuration of the key space server."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from orbit_net._base.validation import Seconds, seconds, settle, wholes
 @set_module("orbit_net.keyspace")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyspaceConfig:
-    """Sizes in bytes, times in seconds or as :class:`~datetime.timedelta`.
+    """Limits of the key space, which is kept in memory. Times are seconds or :class:`~datetime.timedelta`.
 
-    ``history`` revisions can be read and watched, or as many as have ``history_size`` bytes of keys and values; the
-    leader forgets the older half when there are more. All is kept in memory: beyond ``max_size`` bytes of keys and
-    values nothing is written any more, only deleted (etcd's quota, 2 GiB as there). A lease has at least
-    ``least_lease`` seconds, as in etcd. A watch that has asked for it hears how far it is after ``progress_interval``
-    without news.
+    Args:
+        history: Revisions to retain for reads and watches. Beyond it, the leader compacts the older half.
+        history_size: The same limit in bytes of keys and values.
+        max_size: Storage quota in bytes. Beyond it only deletions are accepted. The default, 2 GiB, is etcd's.
+        least_lease: Minimum TTL of a lease in seconds.
+        progress_interval: Idle time after which a watch with ``progress_notify`` gets a progress notification.
     """
 
     history: int = 50_000

@@ -1,4 +1,4 @@
-"""The way to the leader, which alone can write, and say what is newest."""
+"""Forwarding of writes and linearizable reads to the Raft leader."""
 
 from __future__ import annotations
 
@@ -43,19 +43,19 @@ if TYPE_CHECKING:
 Answer = TypeVar("Answer")
 
 SENT_ON: Final = "orbit-sent-on-by"
-"""The metadata of a call that another member has sent on: who did. It is not sent on again."""
+"""The metadata key that marks a forwarded call and names the forwarder. Such a call is not forwarded again."""
 
 _QUOTES: Final = 2
-"""Bytes around a text in the log."""
+"""Bytes of the JSON quotes around a command."""
 _PAUSE: Final = 0.05
-"""Seconds until the next try, where it is certain that nothing was done: an election takes some of them."""
+"""Seconds between retries of a request that certainly was not executed."""
 
 
 class LeaderRoute(Openable):
-    """Has things done by the leader: here, if this node leads, or by one call to the node that does.
+    """Runs a request on the leader: locally if this node is the leader, and otherwise by forwarding it.
 
-    What certainly was not done is tried again, for the ``proposal_timeout`` of Raft's config at the most; what may have
-    been done is not, and ends with UNAVAILABLE, as in etcd. The errors are etcd's.
+    A request that certainly was not executed is retried until Raft's ``proposal_timeout``. One with an unknown outcome
+    fails with UNAVAILABLE, as in etcd.
 
     No response has a revision that this node has not applied: clients read at that revision next, from the same node.
     """
@@ -69,7 +69,7 @@ class LeaderRoute(Openable):
         self._channels = CallChannels(factory)
 
     async def open(self) -> Self:
-        """Begin; connections are made when they are needed."""
+        """Open the route. Connections are made on demand."""
         await self._channels.open()
         return self
 
@@ -84,7 +84,7 @@ class LeaderRoute(Openable):
     async def propose(
         self, request: KeyspaceRequest, there: Callable[[Channel, CallOptions], Awaitable[Answer]]
     ) -> Answer:
-        """Have a request applied. ``there(channel, options)`` asks another member for the same."""
+        """Replicate a write request. ``there(channel, options)`` forwards it if this node is not the leader."""
         command = encode_request(request)
         if len(command.value) + _QUOTES > self._consensus.config.core.max_bytes:
             raise GRPCError(*TOO_LARGE)
@@ -95,7 +95,7 @@ class LeaderRoute(Openable):
             return answer
 
         answer = await self._lead_and_apply(here, there)
-        if isinstance(request, CompactionRequest):  # which makes no revision
+        if isinstance(request, CompactionRequest):  # a compaction creates no revision to wait for
             revision = request.revision
             await self._wait(lambda: self._keyspace.versions.compacted >= revision)
         return answer
@@ -103,7 +103,7 @@ class LeaderRoute(Openable):
     async def read(
         self, read: Callable[[], Answer], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
     ) -> Answer:
-        """Read where everything is that was written before this call."""
+        """Run a linearizable read on the leader."""
 
         async def here() -> Answer:
             await self._consensus.read_index()
@@ -126,7 +126,7 @@ class LeaderRoute(Openable):
     ) -> Answer:
         """Get the leader's response, and wait until this node has applied its revision."""
         answer = await self._route(here, there, None)
-        if _was_sent_on():
+        if _is_forwarded():
             announce_commit(self._consensus)  # the member that has forwarded the request waits for it
         revision = _header(answer).revision
         await self._wait(lambda: self._keyspace.revision >= revision)
@@ -139,10 +139,10 @@ class LeaderRoute(Openable):
         *,
         timeout: Timeout = None,
     ) -> Answer:
-        """Await ``here()`` if this node leads, else ``there(channel, options)`` with a channel to the node that does.
+        """Await ``here()`` on the leader, or else ``there(channel, options)`` with a channel to the leader.
 
-        ``here`` raises :class:`NotLeader` or :class:`ProposalDropped` only where it has done nothing. This is for
-        requests that neither read nor write keys, so the response gets this node's revision instead of waiting.
+        ``here`` may raise :class:`NotLeader` or :class:`ProposalDropped` only if it had no effect. This is for requests
+        that neither read nor write keys, so the response gets this node's revision instead of waiting.
         """
         answer = await self._route(here, there, timeout)
         _header(answer).revision = self._keyspace.revision
@@ -154,31 +154,31 @@ class LeaderRoute(Openable):
         there: Callable[[Channel, CallOptions], Awaitable[Answer]],
         timeout: Timeout,
     ) -> Answer:
-        until = anyio.current_time() + self._consensus.config.limit(timeout)
+        deadline = anyio.current_time() + self._consensus.config.limit(timeout)
         while True:
             try:
                 if self._consensus.is_leader():
                     return await here()
-                return await self._send_on(there, until)
+                return await self._forward(there, deadline)
             except (NotLeader, ProposalDropped) as error:
-                if _was_sent_on() or anyio.current_time() + _PAUSE >= until:
+                if _is_forwarded() or anyio.current_time() + _PAUSE >= deadline:
                     raise GRPCError(*LEADER_CHANGED) from error
             await anyio.sleep(_PAUSE)
 
-    async def _send_on(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], until: float) -> Answer:
-        if _was_sent_on():
+    async def _forward(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], deadline: float) -> Answer:
+        if _is_forwarded():
             raise NotLeader
         try:
-            leader = await self._consensus.wait_leader(until - anyio.current_time())
+            leader = await self._consensus.wait_leader(deadline - anyio.current_time())
         except OutcomeUnknown as error:
             raise GRPCError(*NO_LEADER) from error
         if leader == self._consensus.node_id:
             raise NotLeader(str(leader))
         address = self._members.address(leader)
         if address is None:
-            raise GRPCError(Status.UNAVAILABLE, f"etcdserver: this member was not told where {leader} is, which leads")
+            raise GRPCError(Status.UNAVAILABLE, f"etcdserver: this member has no address for the leader {leader}")
         options = CallOptions(
-            timeout=until - anyio.current_time(), metadata={SENT_ON: str(self._consensus.node_id)}, retry=False
+            timeout=deadline - anyio.current_time(), metadata={SENT_ON: str(self._consensus.node_id)}, retry=False
         )
         try:
             return await there(self.channel(address), options)
@@ -192,7 +192,7 @@ class LeaderRoute(Openable):
                 raise GRPCError(*TIMED_OUT) from error
             text = error.message or ""
             if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):
-                text = TIMED_OUT[1]  # the connection to the leader was lost, and not the client's to this node
+                text = TIMED_OUT[1]  # the connection to the leader failed, not the client's own
             raise GRPCError(error.status, text, error.details) from error
 
     def __repr__(self) -> str:
@@ -204,9 +204,9 @@ def _header(answer: Any) -> ResponseHeader:
     return header
 
 
-def _was_sent_on() -> bool:
+def _is_forwarded() -> bool:
     try:
         metadata: Any = current_call().metadata
-    except LocalProtocolError:  # nobody's call: something of this node's own
+    except LocalProtocolError:  # an internal request, outside any call
         return False
     return SENT_ON in metadata

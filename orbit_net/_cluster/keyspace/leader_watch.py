@@ -1,4 +1,4 @@
-"""Hears of leaders, for those who wait for one, or for its end."""
+"""Leader change notifications for the key space's lessor, compactor and watches."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 _TIMEOUTS = 3
-"""Election timeouts without a leader after which a member is taken for lost, as in etcd."""
+"""Election timeouts without a leader after which ``hasleader`` watches fail, as in etcd."""
 
 
-class LeaderNews(RaftEventHandler):
-    """Calls ``update()`` when the node of ``consensus`` hears of another leader, or of none."""
+class LeaderWatch(RaftEventHandler):
+    """A Raft event handler that calls ``update()`` whenever the node gains or loses a leader."""
 
     def __init__(self, consensus: RaftConsensus, update: Callable[[], None]) -> None:
         self._consensus = consensus
@@ -31,24 +31,24 @@ class LeaderNews(RaftEventHandler):
         self._changed = Signal()
 
     async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """There is a leader."""
-        self._tell()
+        """Report the new leader."""
+        self._notify()
 
     async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """There is none."""
-        self._tell()
+        """Report the loss of the leader."""
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._update()
         self._changed.set()
 
     async def until_lost(self) -> None:
-        """Wait until there has been no leader for some time, and raise :class:`GRPCError`: etcd's UNAVAILABLE."""
-        patience = _TIMEOUTS * self._consensus.config.election_timeout[1]
+        """Wait until there has been no leader for three election timeouts, then raise etcd's "no leader" error."""
+        timeout = _TIMEOUTS * self._consensus.config.election_timeout[1]
         while True:
             while self._consensus.get_leader() is not None:
                 await self._changed.wait()
-            with anyio.move_on_after(patience):
+            with anyio.move_on_after(timeout):
                 while self._consensus.get_leader() is None:
                     await self._changed.wait()
                 continue
@@ -60,4 +60,4 @@ class LeaderNews(RaftEventHandler):
         raise GRPCError(*STOPPED)
 
     def __repr__(self) -> str:
-        return f"<LeaderNews of {self._consensus.node_id}: {self._consensus.get_leader()}>"
+        return f"<LeaderWatch of {self._consensus.node_id}: {self._consensus.get_leader()}>"

@@ -1,4 +1,4 @@
-"""The leader's clock: leases run out when it says so."""
+"""The lessor: renews leases and revokes expired ones while this node is the leader."""
 
 from __future__ import annotations
 
@@ -20,32 +20,32 @@ if TYPE_CHECKING:
     from orbit_net.raft import RaftConsensus
 
 
-_AT_ONCE: Final = 100
-"""Leases that are ended at the same time."""
+_CONCURRENT_REVOCATIONS: Final = 100
+"""Maximum leases that are revoked concurrently."""
 _PAUSE: Final = 0.5
-"""Seconds until a lease is ended that could not be."""
+"""Seconds before a failed revocation is retried."""
 
 
 class Lessor:
-    """Renews leases, and ends those that have run out, while this node leads.
+    """Tracks lease expiry on the leader, renews leases, and revokes the expired ones.
 
-    A new leader cannot know how much was left of each: all have their whole time again, as in etcd. So a lease may live
-    longer than it was promised to, and never shorter.
+    As in etcd, a new leader restarts every lease with its full TTL. So a lease can last longer than its TTL, but never
+    shorter.
     """
 
     def __init__(self, consensus: RaftConsensus, keyspace: Keyspace) -> None:
         self._consensus = consensus
         self._keyspace = keyspace
         self._clock = LeaseClock()
-        self._term: int | None = None  # in which the clock was started
+        self._term: int | None = None  # the term in which the clock was started
         self._earlier = Signal()
 
     def update(self) -> None:
-        """Take notice that there may be another leader. Does not block."""
+        """Signal that the leader may have changed. Does not block."""
         self._earlier.set()
 
     def on_lease(self, lease: int, seconds: int) -> None:
-        """A lease was granted for so many seconds, or, with 0, has ended."""
+        """Start the timer of a granted lease, or with 0 seconds stop that of a revoked one."""
         if not self._leads():
             return
         if not seconds:
@@ -57,12 +57,12 @@ class Lessor:
             self._earlier.set()
 
     def _leads(self) -> bool:
-        """Whether this node leads; the clock is that of its present term then."""
+        """Return whether this node is the leader, and restart the clock if its term is new."""
         if not self._consensus.is_leader():
             if self._term is not None:
                 self._term, self._clock = None, LeaseClock()
             return False
-        # Between two of its terms another one may have led, and renewed what has run out by the old clock.
+        # Between two terms of this node, another leader may have renewed leases.
         term = self._consensus.get_current_term()
         if term != self._term:
             now = anyio.current_time()
@@ -71,40 +71,40 @@ class Lessor:
         return True
 
     async def renew(self, lease: int) -> int:
-        """Give a lease its whole time again, and return that in seconds; 0 if there is none. Raises as a read does."""
-        # From before the others were asked: if one of them leads by now, its clock began later.
+        """Renew a lease and return its TTL, or 0 if it does not exist. Raises like ``read_index``."""
+        # Count from before the quorum check, so that any newer leader's clock starts later.
         asked = anyio.current_time()
         await self._consensus.read_index()
-        if not await self._lives(lease):
+        if not await self._is_alive(lease):
             return 0
         seconds = self._keyspace.leases.seconds[lease]
         self._clock.renew(lease, asked + seconds)
         return seconds
 
     async def remaining(self, lease: int) -> int | None:
-        """Return the seconds that a lease has left, None if there is no such lease. Raises as a read does."""
+        """Return a lease's remaining seconds, or None if it does not exist. Raises like ``read_index``."""
         await self._consensus.read_index()
-        if not await self._lives(lease):
+        if not await self._is_alive(lease):
             return None
         return int(self._clock.remaining(lease, anyio.current_time()))
 
-    async def _lives(self, lease: int) -> bool:
+    async def _is_alive(self, lease: int) -> bool:
         if lease not in self._keyspace.leases.seconds:
             return False
         if not self._leads():
             raise NotLeader
         if lease in self._clock:
             return True
-        # It has run out, and is being ended: the client is to hear that when it is so.
+        # It has expired. Report that only once the revocation is committed.
         await self._revoke(lease)
         return False
 
     async def run(self) -> None:
-        """End what has run out, until cancelled."""
+        """Revoke expired leases until cancelled."""
         while True:
             due = None
             if self._leads():
-                expired = self._clock.take_expired(anyio.current_time(), _AT_ONCE)
+                expired = self._clock.take_expired(anyio.current_time(), _CONCURRENT_REVOCATIONS)
                 if expired:
                     await gather(self._end, [(lease,) for lease in expired])
                     continue
@@ -123,7 +123,7 @@ class Lessor:
         try:
             await self._consensus.propose(encode_request(LeaseRevokeRequest(id=lease)))
         except GRPCError:
-            return  # it has ended already
+            return  # already revoked
 
     def __repr__(self) -> str:
         return f"<Lessor in term {self._term}, {self._clock!r}>"

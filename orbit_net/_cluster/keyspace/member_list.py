@@ -1,4 +1,4 @@
-"""The members of the cluster, as etcd's interface has them: with numbers, and URLs."""
+"""The Raft membership in etcd's terms: numeric member IDs and URLs."""
 
 from __future__ import annotations
 
@@ -23,26 +23,27 @@ Answer = TypeVar("Answer", bound="Any")
 
 
 def number_of(node: NodeId) -> int:
-    """Return the number of a member: made of its name, so that all know it."""
+    """Return a node's etcd member ID, a hash of its name."""
     return int.from_bytes(blake2b(str(node).encode(), digest_size=8).digest(), "big")
 
 
 class MemberList:
-    """Who belongs to the cluster of ``consensus``, and where clients reach them: at ``addresses``, or where Raft does.
+    """The members of the cluster of ``consensus`` and their client addresses.
 
-    A node that is no member yet knows itself alone. ``scheme`` is that of the URLs: "http", or "https".
+    An address comes from ``addresses``, or else from Raft. A node that has not joined yet lists only itself. ``scheme``
+    is the URL scheme, "http" or "https".
     """
 
     def __init__(self, consensus: RaftConsensus, addresses: Mapping[NodeId, str], scheme: str) -> None:
         self._consensus = consensus
         self.addresses = dict(addresses)
         self.number = number_of(consensus.node_id)
-        """That of this node."""
+        """This node's member ID."""
         self._cluster = 0
         self._scheme = scheme
 
     def header(self, revision: int) -> ResponseHeader:
-        """Return the header of an answer that is this node's. Raises :class:`GRPCError` before Raft has started."""
+        """Return this node's response header. Raises :class:`GRPCError` before Raft has started."""
         try:
             term = self._consensus.get_current_term()
         except ConfigurationError as error:
@@ -52,16 +53,16 @@ class MemberList:
         return ResponseHeader(cluster_id=self._cluster, member_id=self.number, revision=revision, raft_term=term)
 
     def sign(self, answer: Answer) -> Answer:
-        """Give an answer the header of this node, with the revision that it has."""
+        """Give a response this node's header, keeping its revision."""
         answer.header = self.header(answer.header.revision)
         return answer
 
     def address(self, node: NodeId) -> str | None:
-        """Return where clients reach a node, if that is known."""
+        """Return a node's client address, or None if it is unknown."""
         return self.addresses.get(node) or dict(self._consensus.status().membership.addresses).get(str(node))
 
     def find(self, number: int) -> NodeId | None:
-        """Return the member of a number."""
+        """Return the node with a member ID, or None."""
         return next((node for node in self._nodes() if number_of(node) == number), None)
 
     def _nodes(self) -> list[NodeId]:

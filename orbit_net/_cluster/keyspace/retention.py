@@ -1,4 +1,4 @@
-"""How much of the past is kept."""
+"""Automatic compaction of the key space's history."""
 
 from __future__ import annotations
 
@@ -22,52 +22,52 @@ if TYPE_CHECKING:
 
 
 _PAUSE = 0.5
-"""Seconds until the next try."""
+"""Seconds before a failed compaction is retried."""
 
 
 class Retention:
-    """Has the older half of the history forgotten when it has more than ``most`` revisions, or ``size`` bytes.
+    """Compacts the older half of the history when it exceeds ``limit`` revisions or ``size`` bytes.
 
-    Only the leader does, and by a command, for all nodes have to forget the same.
+    Only the leader does so, through a Raft command, so that all nodes compact to the same revision.
     """
 
-    def __init__(self, consensus: RaftConsensus, keyspace: Keyspace, most: int, size: int) -> None:
+    def __init__(self, consensus: RaftConsensus, keyspace: Keyspace, limit: int, size: int) -> None:
         self._consensus = consensus
         self._keyspace = keyspace
-        self._most = most
+        self._limit = limit
         self._size = size
         self._grown = 0
         self._changed = Signal()
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
-        """Take notice of a revision."""
+        """Account for a new revision."""
         self._grown += size_of(keys)
         if self._is_due():
             self._changed.set()
 
     def update(self) -> None:
-        """Take notice that there may be another leader. Does not block."""
+        """Signal that the leader may have changed. Does not block."""
         self._changed.set()
 
     def _is_due(self) -> bool:
         versions = self._keyspace.versions
-        long = versions.revision - max(versions.compacted, 1) > self._most or self._grown > self._size
+        long = versions.revision - max(versions.compacted, 1) > self._limit or self._grown > self._size
         return long and self._consensus.is_leader()
 
     async def run(self) -> None:
-        """Keep the history short, until cancelled."""
+        """Compact whenever it is due, until cancelled."""
         while True:
             while not self._is_due():
                 await self._changed.wait()
-            revision, size = self._keyspace.versions.recent(self._most // 2, self._size // 2)
+            revision, size = self._keyspace.versions.recent(self._limit // 2, self._size // 2)
             try:
                 if revision > self._keyspace.versions.compacted:
                     await self._consensus.propose(encode_request(CompactionRequest(revision=revision)))
                 self._grown = size
             except GRPCError:
-                continue  # somebody else has done so meanwhile
+                continue  # already compacted by another request
             except OrbitError:
                 await anyio.sleep(_PAUSE)
 
     def __repr__(self) -> str:
-        return f"<Retention of {self._most} revisions and {self._size} bytes>"
+        return f"<Retention of {self._limit} revisions and {self._size} bytes>"

@@ -1,4 +1,4 @@
-"""One call of a watcher: many watches, and one who tells their news."""
+"""One etcd watch stream, which multiplexes many watches."""
 
 from __future__ import annotations
 
@@ -32,22 +32,21 @@ if TYPE_CHECKING:
 
 
 _ALL: Final = -1
-"""The number of no watch: in the answer to a question about all, or about one that could not be opened."""
+"""The watch ID in a stream-wide progress response, or in the response to a failed create request."""
 _REVISIONS: Final = 1_000
-"""Revisions that one answer looks at: the other watches have their turns between."""
+"""Maximum revisions scanned for one response, so that other watches are not starved."""
 _SIZE: Final = 1_048_576
-"""Bytes of keys and values after which an answer takes no further revision, and in fragments no further event."""
+"""Bytes of keys and values at which a response, or a fragment, is complete."""
 _CHANGES: Final = 5 * STEP
-"""Changes after which an answer takes no further revision. A revision with more is encoded in steps."""
+"""Changes at which a response is complete. A larger revision is encoded in steps."""
 _codec: Final = Codec()
 
 
 class WatchStream:
-    """Tells one client what happens to the keys that it watches.
+    """Sends one client the events of its watches.
 
-    News are read from the history of ``keyspace`` when there is room to send them, so a client that is slow costs no
-    memory. One that is slower than the history is long is told that what it wants is compacted. ``watches`` has the
-    watches while they are open.
+    Events are read from the history of ``keyspace`` only when flow control allows sending, so a slow client costs no
+    memory. If it falls behind the compaction revision, its watch is cancelled. ``watches`` is the node's registry.
     """
 
     def __init__(
@@ -70,7 +69,7 @@ class WatchStream:
         self._behind: deque[Watch] = deque()
         self._changed = Signal()
         self._answered = Signal()
-        self._number = 0  # of the next watch that is given none
+        self._number = 0  # the next automatic watch ID
         self._progress_due: dict[Watch, float] = {}  # of those with ``progress_notify``, the earliest first
 
     async def run(self, *guards: Callable[[], Awaitable[None]]) -> None:
@@ -79,7 +78,7 @@ class WatchStream:
         Raises :class:`GRPCError` when the server drains.
         """
         self._stream.on_drain(self._changed.set)
-        tasks: list[Callable[[], Awaitable[None]]] = [self._receive, self._tell, *guards]
+        tasks: list[Callable[[], Awaitable[None]]] = [self._receive, self._send_responses, *guards]
         try:
             await gather(_await, [(task,) for task in tasks])
         except _Ended:
@@ -88,7 +87,7 @@ class WatchStream:
             for watch in self._open.values():
                 self._watches.remove(watch)
 
-    # --- wishes ----------------------------------------------------------------------------------
+    # --- requests --------------------------------------------------------------------------------
 
     async def _receive(self) -> None:
         async for request in self._stream:
@@ -97,7 +96,7 @@ class WatchStream:
                 continue
             self._answers.append(answer)
             self._changed.set()
-            while self._answers:  # who asks and does not listen is not heard either
+            while self._answers:  # backpressure: read no more requests until the responses are sent
                 await self._answered.wait()
         raise _Ended
 
@@ -153,9 +152,9 @@ class WatchStream:
         self._behind.append(watch)
         self._changed.set()
 
-    # --- news ------------------------------------------------------------------------------------
+    # --- events ----------------------------------------------------------------------------------
 
-    async def _tell(self) -> None:
+    async def _send_responses(self) -> None:
         while True:
             # A progress notification must not name a revision whose watches are still being woken.
             await self._route.wait_consistent(math.inf)
@@ -181,7 +180,7 @@ class WatchStream:
         await self._stream.send_message(WatchResponse(header=header, watch_id=watch.number))
 
     async def _catch_up(self, watch: Watch) -> None:
-        """Tell a watch some of its news, and have it come again if there may be more."""
+        """Send a watch one batch of events, and requeue it if it is still behind."""
         if self._open.get(watch.number) is not watch:
             return
         versions = self._keyspace.versions
@@ -234,7 +233,7 @@ class WatchStream:
             await send(fragment=False)
 
     def _read(self, watch: Watch) -> tuple[list[Event], int]:
-        """Return the next events, and the first revision that was not looked at."""
+        """Return the next batch of events, and the first revision not yet scanned."""
         versions = self._keyspace.versions
         events: list[Event] = []
         size = count = 0
@@ -260,7 +259,7 @@ class WatchStream:
         return self._members.header(self._keyspace.revision)
 
     def _progress(self) -> WatchResponse:
-        """Say up to where all watches have been told everything: nothing that comes later is of that time."""
+        """Return a progress response with the revision up to which all watches have been sent their events."""
         revision = min((watch.next - 1 for watch in self._behind), default=self._keyspace.revision)
         return WatchResponse(header=self._members.header(revision), watch_id=_ALL)
 
@@ -285,7 +284,7 @@ def _size(event: Event) -> int:
 
 
 def _parts(events: list[Event], *, whole: bool) -> Iterator[tuple[list[Event], bool]]:
-    """Yield the events of one answer, or of its fragments, and whether that was the last."""
+    """Yield the events of a response, whole or in fragments, each with whether it is the last."""
     part: list[Event] = []
     size = 0
     for event in events:

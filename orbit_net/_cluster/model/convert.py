@@ -1,8 +1,8 @@
-"""Between the domain's values and protobuf messages: names, times, leases and nodes.
+"""Protobuf converters for keys, node IDs, references, timestamps, leases and node descriptions.
 
-Every converter has ``to_proto`` and ``from_proto``, inverse to each other. ``from_proto`` raises
-:class:`~orbit_net.errors.DecodeError` for a part that is missing or invalid; its text begins with the path
-of that part, as ``NodeInfoProto.lease.expires_at``.
+Each has ``to_proto`` and its inverse ``from_proto``. For a missing or invalid field, ``from_proto`` raises
+:class:`~orbit_net.errors.DecodeError`, whose message starts with the field's path, such as
+``NodeInfoProto.lease.expires_at``.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 MAX_NAME: Final = 512
-"""Characters of a node's id, or of an actor's type, that are taken from others: more than a DNS name twice."""
+"""Maximum length of a node ID or actor type received from a peer: twice that of a DNS name."""
 
 Proto = TypeVar("Proto")
 Value = TypeVar("Value")
@@ -52,47 +52,47 @@ _FIRST_SECOND: Final = int((datetime.min.replace(tzinfo=UTC) - _EPOCH).total_sec
 
 
 def required(field: str, convert: Callable[[Proto], Value], part: Proto | None) -> Value:
-    """Convert the part of a message at ``field``; what is wrong inside it is told with the whole path."""
+    """Convert a required submessage, and prefix the path in any error with ``field``."""
     if part is None:
         raise DecodeError(f"{field}: it is missing")
     try:
         return convert(part)
     except DecodeError as error:
-        # The inner path begins with the type of the part, which the outer field says already.
+        # Drop the submessage's type name from the inner path.
         path, colon, reason = str(error).partition(":")
         inner = "".join(path.partition(".")[1:])
         raise DecodeError(f"{field}{inner}{colon}{reason}") from error
 
 
 def built(field: str, build: Callable[[], Value]) -> Value:
-    """Make a value whose own checks may refuse; the refusal names ``field``."""
+    """Return ``build()``, converting its validation error to a :class:`DecodeError` for ``field``."""
     try:
         return build()
     except ConfigurationError as error:
         raise DecodeError(f"{field}: {error}") from error
 
 
-def _limit(field: str, text: str, most: int) -> None:
-    """Refuse what is too long for a name: names are remembered long after the message that brought them."""
-    if len(text) > most:
-        raise DecodeError(f"{field}: it has {len(text)} characters; at most {most} are allowed")
+def _limit(field: str, text: str, limit: int) -> None:
+    """Reject an overlong name. Names are retained long after their message."""
+    if len(text) > limit:
+        raise DecodeError(f"{field}: it has {len(text)} characters; at most {limit} are allowed")
 
 
 @set_module("orbit_net.model")
 class TimestampConverter:
-    """Aware ``datetime`` ↔ ``google.protobuf.Timestamp``. What is finer than a microsecond is cut off."""
+    """Converts an aware ``datetime`` to and from ``google.protobuf.Timestamp``, truncating to microseconds."""
 
     @staticmethod
     def to_proto(moment: datetime) -> Timestamp:
-        """Return the message; raises :class:`EncodeError` for a datetime without a time zone."""
+        """Encode a datetime. Raises :class:`EncodeError` if it has no time zone."""
         if moment.utcoffset() is None:
-            raise EncodeError(f"the time {moment!r} does not name its time zone, so it is no moment")
+            raise EncodeError(f"cannot encode {moment!r}: it has no time zone")
         since = moment - _EPOCH
         return Timestamp(seconds=since.days * 86_400 + since.seconds, nanos=since.microseconds * 1_000)
 
     @staticmethod
     def from_proto(message: Timestamp) -> datetime:
-        """Return the moment in UTC; nothing is invented for seconds or nanos outside their range."""
+        """Decode a timestamp as UTC. Seconds or nanos out of range are an error."""
         if not 0 <= message.nanos <= 999_999_999:
             raise DecodeError(f"Timestamp.nanos: it is {message.nanos}; it must be from 0 to 999999999")
         if not _FIRST_SECOND <= message.seconds <= _LAST_SECOND:
@@ -103,17 +103,17 @@ class TimestampConverter:
 def _moment(value: datetime) -> datetime:
     """Check a time that betterproto2 has unwrapped from its Timestamp."""
     if value.utcoffset() is None:
-        raise DecodeError("Timestamp: it does not name its time zone")
+        raise DecodeError("Timestamp: it has no time zone")
     return value
 
 
 @set_module("orbit_net.model")
 class KeyConverter:
-    """:data:`Key` ↔ ``KeyProto``."""
+    """Converts an actor :data:`Key` to and from ``KeyProto``."""
 
     @staticmethod
     def to_proto(key: Key) -> KeyProto:
-        """Return the message for ``key``."""
+        """Encode an actor key."""
         match key:
             case StringKey():
                 return KeyProto(string_key=key.key)
@@ -126,7 +126,7 @@ class KeyConverter:
 
     @staticmethod
     def from_proto(message: KeyProto) -> Key:
-        """Return the key that ``message`` holds."""
+        """Decode an actor key."""
         if message.string_key is not None:
             _limit("KeyProto.string_key", message.string_key, MAX_KEY)
             return StringKey(message.string_key)
@@ -136,26 +136,26 @@ class KeyConverter:
             return built("KeyProto.int32_key", lambda: Int32Key(message.int32_key or 0))
         if message.no_key is not None:
             return NoKey()
-        raise DecodeError("KeyProto.key: none of its forms is set")
+        raise DecodeError("KeyProto.key: no field of the oneof is set")
 
 
 @set_module("orbit_net.model")
 class NodeIdConverter:
-    """:class:`NodeId` ↔ ``NodeIdProto``."""
+    """Converts :class:`NodeId` to and from ``NodeIdProto``."""
 
     @staticmethod
     def to_proto(node_id: NodeId) -> NodeIdProto:
-        """Return the message for ``node_id``."""
+        """Encode a node ID."""
         return NodeIdProto(key=node_id.key, namespace=node_id.namespace)
 
     @staticmethod
     def from_proto(message: NodeIdProto) -> NodeId:
-        """Return the id that ``message`` holds."""
+        """Decode a node ID."""
         field = "NodeIdProto.key" if not message.key else "NodeIdProto"
         return built(field, lambda: _node_id(message.key, message.namespace))
 
 
-@lru_cache(1_024)  # every message names the same few nodes, three of them each
+@lru_cache(1_024)  # all messages repeat the same few node IDs
 def _node_id(key: str, namespace: str) -> NodeId:
     _limit("NodeIdProto", key + namespace, MAX_NAME)
     return NodeId(key, namespace)
@@ -163,19 +163,19 @@ def _node_id(key: str, namespace: str) -> NodeId:
 
 @set_module("orbit_net.model")
 class AddressableReferenceConverter:
-    """:class:`AddressableReference` ↔ ``AddressableReferenceProto``."""
+    """Converts :class:`AddressableReference` to and from ``AddressableReferenceProto``."""
 
     @staticmethod
     def to_proto(reference: AddressableReference) -> AddressableReferenceProto:
-        """Return the message for ``reference``."""
+        """Encode an actor reference."""
         key = KeyConverter.to_proto(reference.key)
         return AddressableReferenceProto(addressable_type=reference.addressable_type, key=key)
 
     @staticmethod
     def from_proto(message: AddressableReferenceProto) -> AddressableReference:
-        """Return the reference that ``message`` holds."""
+        """Decode an actor reference."""
         key = required("AddressableReferenceProto.key", KeyConverter.from_proto, message.key)
-        # proto3 has no text that is missing: what was left out comes as an empty one.
+        # In proto3, an omitted string arrives as an empty one.
         if not message.addressable_type:
             raise DecodeError("AddressableReferenceProto.addressable_type: it is empty")
         _limit("AddressableReferenceProto.addressable_type", message.addressable_type, MAX_NAME)
@@ -184,17 +184,17 @@ class AddressableReferenceConverter:
 
 @set_module("orbit_net.model")
 class NamespacedAddressableReferenceConverter:
-    """:class:`NamespacedAddressableReference` ↔ ``NamespacedAddressableReferenceProto``."""
+    """Converts :class:`NamespacedAddressableReference` to and from ``NamespacedAddressableReferenceProto``."""
 
     @staticmethod
     def to_proto(named: NamespacedAddressableReference) -> NamespacedAddressableReferenceProto:
-        """Return the message for ``named``."""
+        """Encode a namespaced actor reference."""
         reference = AddressableReferenceConverter.to_proto(named.addressable_reference)
         return NamespacedAddressableReferenceProto(namespace=named.namespace, addressable_reference=reference)
 
     @staticmethod
     def from_proto(message: NamespacedAddressableReferenceProto) -> NamespacedAddressableReference:
-        """Return the reference that ``message`` holds."""
+        """Decode a namespaced actor reference."""
         field = "NamespacedAddressableReferenceProto.addressable_reference"
         convert = AddressableReferenceConverter.from_proto
         reference = required(field, convert, message.addressable_reference)
@@ -203,11 +203,11 @@ class NamespacedAddressableReferenceConverter:
 
 @set_module("orbit_net.model")
 class AddressableLeaseConverter:
-    """:class:`AddressableLease` ↔ ``AddressableLeaseProto``."""
+    """Converts :class:`AddressableLease` to and from ``AddressableLeaseProto``."""
 
     @staticmethod
     def to_proto(lease: AddressableLease) -> AddressableLeaseProto:
-        """Return the message for ``lease``."""
+        """Encode an actor lease."""
         return AddressableLeaseProto(
             reference=AddressableReferenceConverter.to_proto(lease.reference),
             node_id=NodeIdConverter.to_proto(lease.node_id),
@@ -217,7 +217,7 @@ class AddressableLeaseConverter:
 
     @staticmethod
     def from_proto(message: AddressableLeaseProto) -> AddressableLease:
-        """Return the lease that ``message`` holds."""
+        """Decode an actor lease."""
         name = "AddressableLeaseProto"
         reference = required(f"{name}.reference", AddressableReferenceConverter.from_proto, message.reference)
         node_id = required(f"{name}.node_id", NodeIdConverter.from_proto, message.node_id)
@@ -228,11 +228,11 @@ class AddressableLeaseConverter:
 
 @set_module("orbit_net.model")
 class NodeLeaseConverter:
-    """:class:`NodeLease` ↔ ``NodeLeaseProto``."""
+    """Converts :class:`NodeLease` to and from ``NodeLeaseProto``."""
 
     @staticmethod
     def to_proto(lease: NodeLease) -> NodeLeaseProto:
-        """Return the message for ``lease``."""
+        """Encode a node lease."""
         return NodeLeaseProto(
             node_id=NodeIdConverter.to_proto(lease.node_id),
             expires_at=lease.expires_at,
@@ -242,7 +242,7 @@ class NodeLeaseConverter:
 
     @staticmethod
     def from_proto(message: NodeLeaseProto) -> NodeLease:
-        """Return the lease that ``message`` holds."""
+        """Decode a node lease."""
         node_id = required("NodeLeaseProto.node_id", NodeIdConverter.from_proto, message.node_id)
         expires_at = required("NodeLeaseProto.expires_at", _moment, message.expires_at)
         renew_at = required("NodeLeaseProto.renew_at", _moment, message.renew_at)
@@ -252,11 +252,11 @@ class NodeLeaseConverter:
 
 @set_module("orbit_net.model")
 class NodeCapabilitiesConverter:
-    """:class:`NodeCapabilities` ↔ ``NodeCapabilitiesProto``."""
+    """Converts :class:`NodeCapabilities` to and from ``NodeCapabilitiesProto``."""
 
     @staticmethod
     def to_proto(capabilities: NodeCapabilities) -> NodeCapabilitiesProto:
-        """Return the message for ``capabilities``."""
+        """Encode a node's capabilities."""
         return NodeCapabilitiesProto(
             addressable_types=list(capabilities.addressable_types),
             max_addressables=capabilities.max_addressables,
@@ -265,23 +265,23 @@ class NodeCapabilitiesConverter:
 
     @staticmethod
     def from_proto(message: NodeCapabilitiesProto) -> NodeCapabilities:
-        """Return the capabilities that ``message`` holds."""
-        types, most, tags = tuple(message.addressable_types), message.max_addressables, message.tags
-        return built("NodeCapabilitiesProto", lambda: NodeCapabilities(types, most, tags))
+        """Decode a node's capabilities."""
+        types, limit, tags = tuple(message.addressable_types), message.max_addressables, message.tags
+        return built("NodeCapabilitiesProto", lambda: NodeCapabilities(types, limit, tags))
 
 
 @set_module("orbit_net.model")
 class NodeStatusConverter:
-    """:class:`NodeStatus` ↔ ``NodeStatusProto``."""
+    """Converts :class:`NodeStatus` to and from ``NodeStatusProto``."""
 
     @staticmethod
     def to_proto(status: NodeStatus) -> NodeStatusProto:
-        """Return the enum's value for ``status``."""
+        """Encode a node status."""
         return NodeStatusProto(int(status))
 
     @staticmethod
     def from_proto(message: NodeStatusProto) -> NodeStatus:
-        """Return the status; an unknown number is refused, for a node in an unknown state must get no work."""
+        """Decode a node status. An unknown value is an error, so that such a node gets no work."""
         return number_of(NodeStatus, "NodeStatusProto", message)
 
 
@@ -289,20 +289,20 @@ Number = TypeVar("Number", bound=int)
 
 
 def number_of(kind: type[Number], name: str, message: betterproto2.Enum) -> Number:
-    """Return the member of our enum with the number of the wire's; raises :class:`DecodeError` for an unknown one."""
+    """Convert a protobuf enum value to the member of ``kind``. Raises :class:`DecodeError` if it is unknown."""
     try:
         return kind(int(message))
     except ValueError:
-        raise DecodeError(f"{name}: there is no value with the number {int(message)}") from None
+        raise DecodeError(f"{name}: unknown enum value {int(message)}") from None
 
 
 @set_module("orbit_net.model")
 class NodeInfoConverter:
-    """:class:`NodeInfo` ↔ ``NodeInfoProto``."""
+    """Converts :class:`NodeInfo` to and from ``NodeInfoProto``."""
 
     @staticmethod
     def to_proto(info: NodeInfo) -> NodeInfoProto:
-        """Return the message for ``info``."""
+        """Encode a node description."""
         return NodeInfoProto(
             id=NodeIdConverter.to_proto(info.id),
             url=info.url,
@@ -314,7 +314,7 @@ class NodeInfoConverter:
 
     @staticmethod
     def from_proto(message: NodeInfoProto) -> NodeInfo:
-        """Return the node that ``message`` holds; capabilities that were left out are none."""
+        """Decode a node description. Omitted capabilities are empty."""
         node_id = required("NodeInfoProto.id", NodeIdConverter.from_proto, message.id)
         offered = message.capabilities or NodeCapabilitiesProto()
         capabilities = required("NodeInfoProto.capabilities", NodeCapabilitiesConverter.from_proto, offered)

@@ -1,4 +1,4 @@
-"""Between the domain's values and protobuf messages: what travels on the actor stream."""
+"""Protobuf converters for the messages of the actor stream."""
 
 from __future__ import annotations
 
@@ -51,26 +51,26 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.model")
 class InvocationReasonConverter:
-    """:class:`InvocationReason` ↔ ``InvocationReasonProto``."""
+    """Converts :class:`InvocationReason` to and from ``InvocationReasonProto``."""
 
     @staticmethod
     def to_proto(reason: InvocationReason) -> InvocationReasonProto:
-        """Return the enum's value for ``reason``."""
+        """Encode an invocation reason."""
         return InvocationReasonProto(int(reason))
 
     @staticmethod
     def from_proto(message: InvocationReasonProto) -> InvocationReason:
-        """Return the reason; an unknown number is refused."""
+        """Decode an invocation reason. An unknown value is an error."""
         return number_of(InvocationReason, "InvocationReasonProto", message)
 
 
 @set_module("orbit_net.model")
 class InvocationConverter:
-    """:class:`Invocation` ↔ ``InvocationRequestProto``."""
+    """Converts :class:`Invocation` to and from ``InvocationRequestProto``."""
 
     @staticmethod
     def to_proto(invocation: Invocation) -> InvocationRequestProto:
-        """Return the message for ``invocation``."""
+        """Encode an invocation."""
         return InvocationRequestProto(
             reference=AddressableReferenceConverter.to_proto(invocation.reference),
             method=invocation.method,
@@ -83,7 +83,7 @@ class InvocationConverter:
 
     @staticmethod
     def from_proto(message: InvocationRequestProto) -> Invocation:
-        """Return the invocation that ``message`` holds; its arguments are not read as JSON yet."""
+        """Decode an invocation. Its arguments stay unparsed JSON text."""
         field = "InvocationRequestProto.reference"
         reference = required(field, AddressableReferenceConverter.from_proto, message.reference)
         reason = required("InvocationRequestProto.reason", InvocationReasonConverter.from_proto, message.reason)
@@ -107,11 +107,11 @@ class InvocationConverter:
 
 @set_module("orbit_net.model")
 class MessageTargetConverter:
-    """:data:`Target` ↔ ``MessageTargetProto``."""
+    """Converts a message :data:`Target` to and from ``MessageTargetProto``."""
 
     @staticmethod
     def to_proto(target: Target) -> MessageTargetProto:
-        """Return the message for ``target``."""
+        """Encode a message target."""
         if isinstance(target, Unicast):
             unicast = MessageTargetProtoUnicast(target=NodeIdConverter.to_proto(target.target))
             return MessageTargetProto(unicast_target=unicast)
@@ -120,7 +120,7 @@ class MessageTargetConverter:
 
     @staticmethod
     def from_proto(message: MessageTargetProto) -> Target:
-        """Return the target that ``message`` holds."""
+        """Decode a message target."""
         unicast, routed = message.unicast_target, message.routed_unicast_target
         if unicast is not None:
             field = "MessageTargetProto.unicast_target.target"
@@ -134,16 +134,16 @@ class MessageTargetConverter:
                 for index, hop in enumerate(routed.target)
             )
             return built(field, lambda: RoutedUnicast(hops))
-        raise DecodeError("MessageTargetProto.target: none of its forms is set")
+        raise DecodeError("MessageTargetProto.target: no field of the oneof is set")
 
 
 @set_module("orbit_net.model")
 class MessageContentConverter:
-    """:data:`Content` ↔ ``MessageContentProto``."""
+    """Converts message :data:`Content` to and from ``MessageContentProto``."""
 
     @staticmethod
     def to_proto(content: Content) -> MessageContentProto:
-        """Return the message for ``content``."""
+        """Encode a message's content."""
         match content:
             case Invocation():
                 return MessageContentProto(invocation_request=InvocationConverter.to_proto(content))
@@ -163,7 +163,7 @@ class MessageContentConverter:
 
     @staticmethod
     def from_proto(message: MessageContentProto) -> Content:
-        """Return what ``message`` says."""
+        """Decode a message's content."""
         name = "MessageContentProto"
         if message.invocation_request is not None:
             field = f"{name}.invocation_request"
@@ -180,16 +180,16 @@ class MessageContentConverter:
         if message.info_response is not None:
             field = f"{name}.info_response.node_id"
             return InfoResponse(required(field, NodeIdConverter.from_proto, message.info_response.node_id))
-        raise DecodeError(f"{name}.content: none of its kinds is set")
+        raise DecodeError(f"{name}.content: no field of the oneof is set")
 
 
 @set_module("orbit_net.model")
 class MessageConverter:
-    """:class:`Message` ↔ ``MessageProto``."""
+    """Converts an actor stream :class:`Message` to and from ``MessageProto``."""
 
     @staticmethod
     def to_proto(message: Message) -> MessageProto:
-        """Return the message of the wire."""
+        """Encode a message."""
         source, target = message.source, message.target
         return MessageProto(
             message_id=message.message_id,
@@ -201,7 +201,7 @@ class MessageConverter:
 
     @staticmethod
     def from_proto(message: MessageProto) -> Message:
-        """Return the domain's message; source and target may be left out, the content may not."""
+        """Decode a message. The source and target are optional, and the content is required."""
         source, target = message.source, message.target
         content = required("MessageProto.content", MessageContentConverter.from_proto, message.content)
         origin = None if source is None else required("MessageProto.source", NodeIdConverter.from_proto, source)

@@ -1,4 +1,4 @@
-"""What a cluster knows about a node."""
+"""Descriptions of cluster nodes: address, capabilities and status."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.model")
 class NodeStatus(IntEnum):
-    """Whether a node takes work; the numbers are those of the wire. It goes on only in this order."""
+    """The lifecycle state of a node, which advances in this order. Only an ACTIVE node gets new actors."""
 
     ACTIVE = 0
     DRAINING = 1
@@ -29,11 +29,11 @@ class NodeStatus(IntEnum):
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class NodeCapabilities:
-    """What a node offers: the actor types that it hosts, how many actors at most (None: no limit), and free labels.
+    """The actor types, capacity and labels of a node.
 
-    The types keep their order and are taken once each; ``max_addressables`` is from 0 to 2³² - 1. A node that has as
-    many leaves further ones to the others; ``tags`` count where actors are placed and calls are balanced
-    (:func:`~orbit_net.directory.by_tags`, :class:`~orbit_net.client.NodesResolver`).
+    ``addressable_types`` keeps its order without duplicates. ``max_addressables`` limits the active actors (0 to 2³² -
+    1, or None for no limit). ``tags`` are used for placement and load balancing (:func:`~orbit_net.directory.by_tags`,
+    :class:`~orbit_net.client.NodesResolver`).
     """
 
     addressable_types: tuple[str, ...] = ()
@@ -50,20 +50,26 @@ class NodeCapabilities:
             raise ConfigurationError(text)
 
     def has_room(self, active: int) -> bool:
-        """Whether a node with so many actors may have another one."""
+        """Return whether a node with ``active`` actors has capacity for another."""
         return self.max_addressables is None or active < self.max_addressables
 
     def has_tags(self, wanted: Mapping[str, str]) -> bool:
-        """Whether all of these are among the tags."""
+        """Return whether the node has all the given tags."""
         return all(self.tags.get(name) == value for name, value in wanted.items())
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node, where it is reached, what it hosts and whether it takes work.
+    """A cluster node's ID, address, capabilities and status.
 
-    ``url`` is a host name or address, or ``http://host``; ``port`` is from 1 to 65535.
+    Args:
+        id: The node's ID.
+        url: Its host name, IP address or ``http://host``.
+        port: Its port, from 1 to 65535.
+        capabilities: The actor types that it hosts, its capacity and its tags.
+        status: Whether it is active, draining or stopped.
+        lease: Its membership lease, if it has one.
     """
 
     id: NodeId
@@ -83,6 +89,6 @@ class NodeInfo:
 
     @property
     def target(self) -> str:
-        """What a channel takes: the url with the port; an IPv6 address gets its brackets."""
+        """The node's channel target, ``host:port``, with brackets around an IPv6 address."""
         host = f"[{self.url}]" if self.url.count(":") > 1 and "/" not in self.url and "[" not in self.url else self.url
         return f"{host}:{self.port}"

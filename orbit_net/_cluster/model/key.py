@@ -1,4 +1,4 @@
-"""The key of an actor among the actors of its type."""
+"""Actor keys, which identify an actor within its type."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
 
 MAX_KEY: Final = 2_048
-"""Characters of a key that nodes take from each other: as long as a URL may be, and short enough to be remembered."""
+"""Maximum length of a key received from a peer: enough for a URL."""
 
 _NO_KEY_TEXT: Final = "no-key"
 
@@ -26,7 +26,7 @@ def _init(self: Any, key: Any = MISSING, **old: Any) -> None:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class StringKey:
-    """A key that is text; an empty one is a key as well."""
+    """An actor key that is a string, possibly empty."""
 
     key: str
 
@@ -46,7 +46,7 @@ class StringKey:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Int32Key:
-    """A key that is a number from -2³¹ to 2³¹ - 1."""
+    """An actor key that is a signed 32-bit integer."""
 
     key: int
 
@@ -65,7 +65,7 @@ class Int32Key:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Int64Key:
-    """A key that is a number from -2⁶³ to 2⁶³ - 1."""
+    """An actor key that is a signed 64-bit integer."""
 
     key: int
 
@@ -84,24 +84,24 @@ class Int64Key:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class NoKey:
-    """The key of a type that has a single actor; its text is ``no-key``, as in Orbit's transactions."""
+    """The key of a singleton actor. Its text form is ``no-key``, as in Orbit's transactions."""
 
     def __str__(self) -> str:
         return _NO_KEY_TEXT
 
 
 Key: TypeAlias = StringKey | Int32Key | Int64Key | NoKey
-"""One of the four kinds of key. Keys of different kinds differ, even where their text is the same."""
+"""Any actor key. Keys of different types are unequal even if their text is the same."""
 
 
 def key_of(value: Key | str | int | None) -> Key:
-    """Return the key that a plain value means: text, a number (64 bits), or None for :class:`NoKey`."""
+    """Convert a plain value to a key: a string, a 64-bit integer, or None for :class:`NoKey`."""
     match value:
         case None:
             return NoKey()
         case str():
             return StringKey(value)
-        # Before ``int``, of which it is a kind.
+        # bool is a subclass of int
         case bool():
             raise ConfigurationError(f"the key is {value!r}; it must be text, a number, None or a Key")
         case int():
@@ -112,7 +112,7 @@ def key_of(value: Key | str | int | None) -> Key:
 
 
 def key_from_text(text: str) -> Key:
-    """Read a key as a transaction carries it: ``no-key`` is :class:`NoKey`, all else is text, for the kind is lost."""
+    """Parse a key's text form, as in transactions: ``no-key`` gives :class:`NoKey`, and all else a string key."""
     return NoKey() if text == _NO_KEY_TEXT else StringKey(text)
 
 

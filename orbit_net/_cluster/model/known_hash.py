@@ -1,4 +1,4 @@
-"""Names that are looked up all the time: their hash is computed once."""
+"""A base class that caches the hash of identifiers used as dict keys."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ if TYPE_CHECKING:
 
 
 class Hashed:
-    """The base of a frozen dataclass that remembers its hash: one transaction looks such names up 170 times.
+    """Base of a frozen dataclass that caches its hash. One transaction hashes such identifiers over a hundred times.
 
-    That is no field: who takes a copy, or reads one that another process has pickled, computes it anew::
+    The cache is not a field, so a copy or an unpickled object computes it again::
 
         def __hash__(self) -> int:
             try:
@@ -24,10 +24,10 @@ class Hashed:
     _hash: int
 
     def _hash_of(self, value: Hashable) -> int:
-        """Remember and return the hash of what makes it equal to others."""
+        """Cache and return ``hash(value)``."""
         made = hash(value)
         _remember(self, made)
         return made
 
 
-_remember = Hashed.__dict__["_hash"].__set__  # past the ``__setattr__`` of what is frozen
+_remember = Hashed.__dict__["_hash"].__set__  # bypasses the frozen ``__setattr__``

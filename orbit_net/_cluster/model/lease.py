@@ -1,4 +1,4 @@
-"""Rights that end by themselves: to host an actor, to be a member."""
+"""Leases: time-limited rights to host an actor or to be a cluster member."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class AddressableLease:
-    """The right of one node to host one actor until ``expires_at``; it should be renewed from ``renew_at`` on.
+    """A node's right to host one actor until ``expires_at``. It should be renewed from ``renew_at`` on.
 
-    Both times are aware datetimes; ``renew_at`` is not after ``expires_at``. :class:`ConfigurationError` otherwise.
+    Raises :class:`ConfigurationError` unless both are aware datetimes and ``renew_at`` is not after ``expires_at``.
     """
 
     reference: AddressableReference
@@ -32,20 +32,20 @@ class AddressableLease:
         _check("AddressableLease", self.expires_at, self.renew_at)
 
     def is_expired(self, now: datetime) -> bool:
-        """Whether the lease is void at ``now`` (aware)."""
+        """Return whether the lease has expired at the aware datetime ``now``."""
         return now >= self.expires_at
 
     def should_renew(self, now: datetime) -> bool:
-        """Whether it is time to ask for a new lease at ``now`` (aware)."""
+        """Return whether the lease is due for renewal at the aware datetime ``now``."""
         return now >= self.renew_at
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class NodeLease:
-    """The membership of a node until ``expires_at``; it should be renewed from ``renew_at`` on.
+    """A node's cluster membership until ``expires_at``. It should be renewed from ``renew_at`` on.
 
-    ``challenge_token`` is the secret that renewing takes, or None; it is not shown by ``repr``. Times as in
+    ``challenge_token`` is an optional secret for renewal, which ``repr`` hides. The times are as in
     :class:`AddressableLease`.
     """
 
@@ -58,11 +58,11 @@ class NodeLease:
         _check("NodeLease", self.expires_at, self.renew_at)
 
     def is_expired(self, now: datetime) -> bool:
-        """Whether the node is no member any more at ``now`` (aware)."""
+        """Return whether the membership has expired at the aware datetime ``now``."""
         return now >= self.expires_at
 
     def should_renew(self, now: datetime) -> bool:
-        """Whether it is time to renew the membership at ``now`` (aware)."""
+        """Return whether the membership is due for renewal at the aware datetime ``now``."""
         return now >= self.renew_at
 
     def __repr__(self) -> str:
@@ -73,8 +73,8 @@ class NodeLease:
 
 def _check(name: str, expires_at: datetime, renew_at: datetime) -> None:
     for field, moment in (("expires_at", expires_at), ("renew_at", renew_at)):
-        # A time without its zone means another moment on each machine.
+        # A naive datetime would mean a different instant on each machine.
         if moment.utcoffset() is None:
-            raise ConfigurationError(f"{name}.{field} is {moment!r}; it must name its time zone")
+            raise ConfigurationError(f"{name}.{field} is {moment!r}; it must have a time zone")
     if renew_at > expires_at:
         raise ConfigurationError(f"{name}.renew_at is {renew_at}; it must not be after expires_at, {expires_at}")

@@ -1,4 +1,4 @@
-"""What travels on the actor stream."""
+"""The messages of the actor stream between nodes: invocations, results and routing targets."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ if TYPE_CHECKING:
 _INT64 = 1 << 63
 
 MAX_CALLERS: Final = 64
-"""Actors of one chain that an invocation names: a longer chain that comes back to its begin ends by its timeout."""
+"""Maximum call chain length that an invocation carries. A longer cycle is ended by its timeout."""
 MAX_DECLINED: Final = 64
-"""Nodes that an invocation names because they had no room for its actor: beyond that it fails, and is tried again."""
+"""Maximum nodes that may decline an invocation for lack of capacity. Beyond that it fails and is retried."""
 _CONTEXT: Final = 16
-"""Pairs that observers may say to each other."""
+"""Maximum key-value pairs of trace context."""
 _CONTEXT_TEXT: Final = 4_096
-"""Characters of all of them: trace context takes 70, and baggage usually little more."""
+"""Maximum total characters of trace context. A ``traceparent`` takes about 70."""
 MAX_HOPS: Final = 32
-"""Nodes in one route: more than any sensible cluster has between two of its nodes."""
+"""Maximum nodes in one route."""
 
 
 def context_of(pairs: Collection[Any]) -> tuple[tuple[str, str], ...]:
-    """Return ``pairs`` as an invocation may carry them: none, unless all are printable ASCII and they are not too many.
+    """Return ``pairs`` as trace context, or an empty one if they are too many, too long or not printable ASCII.
 
-    An invocation does not fail for what observers say.
+    Invalid context never fails an invocation.
     """
     if len(pairs) > _CONTEXT:
         return ()
@@ -51,7 +51,7 @@ def context_of(pairs: Collection[Any]) -> tuple[tuple[str, str], ...]:
 
 @set_module("orbit_net.model")
 class InvocationReason(IntEnum):
-    """Why an invocation comes to a node; the numbers are those of the wire."""
+    """Whether an invocation is new or rerouted. The values match the protobuf enum."""
 
     INVOCATION = 0
     REROUTED = 1
@@ -60,13 +60,18 @@ class InvocationReason(IntEnum):
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """Asks an actor to run a method; ``arguments`` is JSON: an object of named arguments, or an array.
+    """A request that an actor run a method.
 
-    ``callers`` are the actors on other nodes whose methods wait for it, at most :data:`MAX_CALLERS`; ``declined`` the
-    nodes that have sent it on because they take no more actors, at most :data:`MAX_DECLINED`. ``signature`` is the
-    method's, with self, where it is known; it does not travel, and gives named arguments their order. ``wrapped`` says
-    that each argument may be ``{"value": …, "type_name": "dynamic"}``, and then is the value. ``context`` is what
-    observers of the caller say to those of the actor, see :func:`context_of`.
+    Args:
+        reference: The actor.
+        method: The method's name.
+        arguments: JSON text: an object of named arguments, or an array.
+        reason: Whether another node has rerouted it.
+        callers: The actors of the call chain that wait for it, at most :data:`MAX_CALLERS`.
+        declined: The nodes that forwarded it for lack of capacity, at most :data:`MAX_DECLINED`.
+        signature: The method's signature, with self, if known. It orders named arguments and is not sent.
+        wrapped: Each argument may be wrapped as ``{"value": …, "type_name": "dynamic"}``.
+        context: Trace context, as key-value pairs.
     """
 
     reference: AddressableReference
@@ -81,9 +86,9 @@ class Invocation:
 
     def __post_init__(self) -> None:
         if len(self.callers) > MAX_CALLERS:
-            raise ConfigurationError(f"{len(self.callers)} actors wait for the invocation; at most {MAX_CALLERS} may")
+            raise ConfigurationError(f"the call chain has {len(self.callers)} actors; the limit is {MAX_CALLERS}")
         if len(self.declined) > MAX_DECLINED:
-            raise ConfigurationError(f"{len(self.declined)} nodes have declined it; at most {MAX_DECLINED} may")
+            raise ConfigurationError(f"{len(self.declined)} nodes declined the invocation; the limit is {MAX_DECLINED}")
         if not self.method:
             raise ConfigurationError(f"the invocation of {self.reference} needs a method that is not empty")
 
@@ -99,20 +104,20 @@ class InvocationValue:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InvocationFailure:
-    """How a method failed; ``platform`` is for the failing side's language only, and may be empty."""
+    """The error of an actor method. ``platform`` is optional detail for callers in the same language."""
 
     description: str
     platform: str = ""
 
 
 InvocationResult: TypeAlias = InvocationValue | InvocationFailure
-"""What came of an invocation that reached its actor."""
+"""The outcome of an invocation that reached its actor."""
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A message could not be handled; nothing reached an actor. ``full``: for want of room."""
+    """The error for a message that did not reach an actor. ``full`` means that the node was overloaded."""
 
     description: str
     full: bool = False
@@ -121,25 +126,25 @@ class Failure:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InfoRequest:
-    """Asks a node who it is."""
+    """A request for a node's ID."""
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InfoResponse:
-    """Says who a node is."""
+    """A node's response to :class:`InfoRequest`, with its ID."""
 
     node_id: NodeId
 
 
 Content: TypeAlias = Failure | InfoRequest | InfoResponse | Invocation | InvocationValue | InvocationFailure
-"""What a message says."""
+"""Any payload of an actor stream message."""
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Unicast:
-    """Straight to one node."""
+    """A message target that is one directly reachable node."""
 
     target: NodeId
 
@@ -147,7 +152,7 @@ class Unicast:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class RoutedUnicast:
-    """To the last node of the list, by way of those before it; the next one is first."""
+    """A message target with a source route: the next hop is first, and the destination last."""
 
     targets: tuple[NodeId, ...]
 
@@ -158,16 +163,15 @@ class RoutedUnicast:
 
 
 Target: TypeAlias = Unicast | RoutedUnicast
-"""Where a message goes."""
+"""The destination of an actor stream message."""
 
 
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A question or an answer; an answer repeats the ``message_id`` of its question.
+    """A request or response on the actor stream. A response repeats the ``message_id`` of its request.
 
-    ``source`` and ``target`` may be None, for Orbit leaves them out where the stream itself says them. ``attempts``
-    tells how often the delivery was tried before.
+    ``source`` and ``target`` may be None if the stream implies them. ``attempts`` counts earlier delivery attempts.
     """
 
     message_id: int

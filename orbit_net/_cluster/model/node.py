@@ -1,4 +1,4 @@
-"""The identity of a node."""
+"""The ID of a cluster node."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _BRACKETS: Final = frozenset("()")
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True, order=True)
 class NodeId(Hashed):
-    """A node of a cluster: a ``key`` that is unique in its ``namespace``.
+    """The ID of a cluster node: a ``key`` that is unique in its ``namespace``.
 
-    ``str`` gives ``namespace:key``, which Orbit-RS reads as well. Raises :class:`ConfigurationError` for an empty key,
-    a round bracket in either part, and a colon in the namespace: none of them survives Orbit's text form.
+    ``str`` gives ``namespace:key``, which Orbit-RS parses too. Raises :class:`ConfigurationError` for an empty key,
+    parentheses, or a colon in the namespace, because Orbit's text form cannot represent them.
     """
 
     key: str
@@ -34,22 +34,21 @@ class NodeId(Hashed):
         if not self.key:
             raise ConfigurationError("a node id needs a key that is not empty")
         if not _BRACKETS.isdisjoint(self.key) or not _BRACKETS.isdisjoint(self.namespace):
-            raise ConfigurationError(f"the node id {self.namespace}:{self.key} holds a round bracket; none is allowed")
+            raise ConfigurationError(f"the node id {self.namespace}:{self.key} must not contain parentheses")
         if ":" in self.namespace:
-            raise ConfigurationError(f"the namespace {self.namespace!r} holds a colon; only a key may")
+            raise ConfigurationError(f"the namespace {self.namespace!r} must not contain a colon")
 
     @classmethod
     def generate(cls, namespace: str = _DEFAULT_NAMESPACE, *, random: Random | None = None) -> Self:
-        """Return an id with a random key (a UUID), by ``random`` where a test wants to know it."""
+        """Return an ID with a random UUID as its key. Pass ``random`` to make it reproducible."""
         return cls(str(uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)), namespace)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read ``namespace:key``, ``(namespace:key)`` as Orbit-RS prints it, or a bare ``key`` of the default
-        namespace.
+        """Parse ``namespace:key``, Orbit-RS's ``(namespace:key)``, or a bare ``key`` in the default namespace.
 
-        The first colon separates. No bracket is left, however often an Orbit-RS round trip put one there. Raises
-        :class:`ConfigurationError` when no key is left.
+        The first colon is the separator, and nested parentheses from Orbit-RS round trips are removed. Raises
+        :class:`ConfigurationError` if the key is empty.
         """
         bare = text.lstrip("(").rstrip(")")
         namespace, colon, key = bare.partition(":")

@@ -1,4 +1,4 @@
-"""The names of actors."""
+"""Actor references, which identify an actor by its type and key."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class AddressableReference(Hashed):
-    """One actor: its type and its key. ``str`` gives ``type/key``, for people."""
+    """The identity of an actor: its type and its key. ``str`` gives ``type/key``, for display."""
 
     addressable_type: str
     key: Key
@@ -41,7 +41,7 @@ class AddressableReference(Hashed):
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class NamespacedAddressableReference:
-    """One actor within one namespace of a cluster."""
+    """An actor reference together with its namespace."""
 
     namespace: str
     addressable_reference: AddressableReference

@@ -1,4 +1,4 @@
-"""Durable records: what is acknowledged is read back whole, or refused, and never silently shorter."""
+"""The write-ahead log (WAL) of Raft and transactions. It recovers all acknowledged records or reports corruption."""
 
 from orbit_net._cluster.wal.batch import Batch
 from orbit_net._cluster.wal.checkpoint import StoredCheckpoint

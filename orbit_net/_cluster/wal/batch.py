@@ -1,14 +1,14 @@
-"""What one append writes, and how to tell what a crash has left of it from damage.
+"""The on-disk format of one WAL append, and the rules that distinguish a torn write from corruption.
 
-    head │ mark  mask  bytes of the content  number  running checksum  checksum of the head  end
-    body │ the records, each after its length, under the mask; end
+    header │ magic  mask  content size  number  running checksum  header checksum  end
+    body   │ the length-prefixed records, masked; end
 
-The running checksum is that of the content, seeded by the one before: a batch is sound only behind the one that it was
-written behind. The number says the same in words.
+The running checksum covers the content and is seeded by the previous batch's, so a batch is valid only in its original
+position.
 
-What was written and not synced may be there after a crash up to some byte, or with zeros for the sectors that did not
-arrive: a file may have its new size before it has its content. Everything else is damage. So that the two cannot be
-confused, no whole batch has a sector of zeros, or one that is a flipped bit away from it: rows of zeros are masked.
+After a crash, an unsynced write can be truncated, or have sectors of zeros, since a file's size can be durable before
+its content. Anything else is corruption. To keep the two distinct, runs of zeros are masked: no complete batch contains
+a sector that is all zeros or one bit flip away from that.
 """
 
 from __future__ import annotations
@@ -28,36 +28,36 @@ _SEAL: Final = struct.Struct("<IB")
 _LENGTH: Final = struct.Struct("<I")
 _MARK: Final = b"\xa7Lg"
 _END: Final = 0xA5
-"""Never zero, and in no flipped bit's reach of it."""
+"""The terminator byte. No single bit flip makes it zero."""
 HEAD_BYTES: Final = _HEAD.size + _SEAL.size
-"""What of a batch has to be read to know how large it is."""
+"""The size of a batch header."""
 
 _SECTOR: Final = 512
 _ROW: Final = _SECTOR // 2 - 1
-"""A sector with fewer than two bytes that are not zero has so many zeros in a row."""
+"""A sector with fewer than two non-zero bytes has a run of at least this many zeros."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """The records of one append; ``number`` counts the appends. ``end`` is where the next one begins in the file."""
+    """The records of one append, with its sequence ``number``. ``end`` is the file offset of the next batch."""
 
     number: int
     records: tuple[bytes, ...]
     end: int
     checksum: int
-    """The running one."""
+    """The running checksum after this batch."""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokenBatch:
-    """Why there is no sound batch. ``torn``: a crash leaves this of a write that was not synced, and of no other."""
+    """The reason why a batch is invalid. ``torn`` means that only an interrupted, unsynced write explains it."""
 
     reason: str
     torn: bool = False
 
 
 def pack_batch(records: Iterable[bytes], number: int, checksum: int) -> tuple[bytes, int]:
-    """Return the bytes of a batch, and the running checksum behind it; ``checksum`` is the one before."""
+    """Encode a batch after the running ``checksum``, and return its bytes and the new running checksum."""
     parts: list[bytes] = []
     for record in records:
         parts += (_LENGTH.pack(len(record)), record)
@@ -71,36 +71,36 @@ def pack_batch(records: Iterable[bytes], number: int, checksum: int) -> tuple[by
 
 
 def whole_size(head: bytes) -> int | None:
-    """Return how many bytes the batch with this head has; None if the head is not sound."""
+    """Return the total size of the batch with this header, or None if the header is invalid."""
     fields = _head_at(head, 0)
     return None if fields is None else HEAD_BYTES + fields[1] + 1
 
 
 def read_batch(data: bytes, at: int, number: int, checksum: int) -> Batch | BrokenBatch:
-    """Read the batch ``number`` at a place of a file, whose bytes from its beginning on are ``data``."""
+    """Decode batch ``number`` at offset ``at``. ``data`` is the file's content from its start."""
     if len(data) - at < HEAD_BYTES:
-        return BrokenBatch("the file ends in a head", torn=True)
+        return BrokenBatch("truncated batch header", torn=True)
     fields = _head_at(data, at)
     if fields is None:
-        # A head lies in two sectors at the most, and neither its first byte nor its last is one flipped bit from zero.
+        # A header spans at most two sectors, and neither its first nor its last byte is one bit flip from zero.
         unwritten = not data[at] or not data[at + HEAD_BYTES - 1]
-        return BrokenBatch("its head is not as it was written", unwritten and not _is_followed(data, at, number))
+        return BrokenBatch("invalid batch header", unwritten and not _is_followed(data, at, number))
     mask, size, found, expected = fields
     if found != number:
-        return BrokenBatch(f"it is number {found}, where {number} should be")
+        return BrokenBatch(f"found batch {found}, expected {number}")
     start = at + HEAD_BYTES
     end = start + size + 1
     if end > len(data):
-        return BrokenBatch("the file ends before it does", torn=True)
+        return BrokenBatch("truncated batch", torn=True)
     content = data[start : end - 1]
     if zlib.crc32(content, checksum) == expected and data[end - 1] == _END:
         return Batch(number, _split(content.translate(_masked_by(mask)) if mask else content), end, expected)
     unwritten = not data[end - 1] or _has_gap(data, start, end)
-    return BrokenBatch("its checksum does not fit", unwritten and end == len(data))
+    return BrokenBatch("checksum mismatch", unwritten and end == len(data))
 
 
 def _head_at(data: bytes, at: int) -> tuple[int, int, int, int] | None:
-    """Return mask, bytes of the content, number and running checksum, if the head is sound."""
+    """Return the mask, content size, number and running checksum of a header, or None if it is invalid."""
     if len(data) - at < HEAD_BYTES:
         return None
     head = data[at : at + _HEAD.size]
@@ -111,7 +111,7 @@ def _head_at(data: bytes, at: int) -> tuple[int, int, int, int] | None:
 
 
 def _mask_for(content: bytes) -> int:
-    """Return a byte of which there is no row, most often zero itself; only a content that was made for it has all."""
+    """Return a byte that has no long run in the content. It is usually zero; only crafted content has all 256."""
     if len(content) < _ROW:
         return 0
     return next((byte for byte in range(256) if bytes([byte]) * _ROW not in content), 0)
@@ -119,18 +119,18 @@ def _mask_for(content: bytes) -> int:
 
 @cache
 def _masked_by(mask: int) -> bytes:
-    """Return the table that puts a content under a mask, and takes it off: zero and ``mask`` change places."""
+    """Return the translation table that XORs each byte with ``mask``. It is its own inverse."""
     return bytes(byte ^ mask for byte in range(256))
 
 
 def _has_gap(data: bytes, start: int, end: int) -> bool:
-    """Whether a whole sector between two places has nothing but zeros: it was never written."""
+    """Return whether the range contains a whole sector of zeros, which was therefore never written."""
     edges = range(-(-start // _SECTOR) * _SECTOR, end - _SECTOR + 1, _SECTOR)
     return any(data.count(0, edge, edge + _SECTOR) == _SECTOR for edge in edges)
 
 
 def _is_followed(data: bytes, at: int, number: int) -> bool:
-    """Whether the head of a later batch stands anywhere behind a place."""
+    """Return whether a valid header of a later batch follows offset ``at``."""
     while (at := data.find(_MARK, at + 1)) >= 0:
         fields = _head_at(data, at)
         if fields is not None and fields[2] > number:

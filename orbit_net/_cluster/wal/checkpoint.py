@@ -1,4 +1,4 @@
-"""A whole state in a file of its own, written and read in pieces."""
+"""WAL checkpoint files, which hold a complete state and are written and read in chunks."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _SYNC_BYTES: Final = 1_048_576
 
 
 class CheckpointWriter:
-    """Writes the pieces of one checkpoint, each as a batch of one record, to an empty file.
+    """Writes a checkpoint to an empty file, each chunk as a batch of one record.
 
-    It syncs as it goes: a gigabyte that waits for the disk would hold up every append behind it.
+    It syncs every megabyte, because a large unsynced backlog would delay the log's appends.
     """
 
     def __init__(self, file: OpenFile, number: int, seed: int) -> None:
@@ -32,7 +32,7 @@ class CheckpointWriter:
         self._checksum = seed
 
     def write(self, piece: bytes) -> None:
-        """Add a piece."""
+        """Append a chunk."""
         self._count += 1
         data, self._checksum = pack_batch([piece], self._count, self._checksum)
         self._file.write(self._size, data)
@@ -42,16 +42,16 @@ class CheckpointWriter:
             self._synced = self._size
 
     def finish(self) -> CheckpointInfo:
-        """Return what the manifest has to know, once the disk has everything."""
+        """Sync the file and return its manifest entry."""
         self._file.sync()
         return CheckpointInfo(self._number, self._size, self._checksum)
 
 
 class StoredCheckpoint:
-    """The pieces of a checkpoint, read from the disk by each iteration.
+    """An iterable over a checkpoint's chunks, which reads them from disk each time.
 
-    It raises :class:`StorageDamaged` at the first that is not as it was written, or is missing, and
-    :class:`StorageError` where a later checkpoint has taken the place of this one.
+    It raises :class:`StorageDamaged` for a corrupt or missing chunk, and :class:`StorageError` if a newer checkpoint
+    has replaced this one.
     """
 
     def __init__(self, open_file: Callable[[], OpenFile], info: CheckpointInfo, seed: int, path: Path) -> None:
@@ -64,7 +64,7 @@ class StoredCheckpoint:
         try:
             file = self._open()
         except OSError as error:
-            raise StorageError(f"{self._path} is not there any more: {error}") from error
+            raise StorageError(f"{self._path} no longer exists: {error}") from error
         try:
             yield from _read(file, self._info, self._seed, self._path)
         except OSError as error:
@@ -86,4 +86,4 @@ def _read(file: OpenFile, info: CheckpointInfo, seed: int, path: Path) -> Iterat
         yield batch.records[0]
         at, number, checksum = at + batch.end, number + 1, batch.checksum
     if (at, checksum) != (info.size, info.checksum):
-        raise StorageDamaged(f"{path} is not the checkpoint that the manifest names")
+        raise StorageDamaged(f"{path} does not match the size and checksum in the manifest")

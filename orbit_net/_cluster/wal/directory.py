@@ -1,4 +1,4 @@
-"""The directory of one log: how its files are called, and who may write them."""
+"""The directory of one WAL: its file names, its lock and atomic file operations."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def checkpoint_name(number: int) -> str:
 
 
 class LogDirectory:
-    """The files in ``path``. Methods raise :class:`OSError` as :class:`Files` does."""
+    """The files of one log in ``path``. Methods raise :class:`OSError`, like those of :class:`Files`."""
 
     def __init__(self, path: Path, files: Files) -> None:
         self.path = path
@@ -43,7 +43,7 @@ class LogDirectory:
         self._lock: FileLock | None = None
 
     def acquire(self) -> None:
-        """Make the directory and keep others out. Raises :class:`StorageError` while another process has it."""
+        """Create and lock the directory. Raises :class:`StorageError` if another process holds the lock."""
         _make(self.path, self._files)
         self._files.check_privacy(self.path)
         try:
@@ -52,23 +52,23 @@ class LogDirectory:
             raise StorageError("it is in use by another process") from error
 
     def check_lock(self) -> None:
-        """Raise :class:`StorageError` when others are not kept out any more.
+        """Raise :class:`StorageError` if the lock is no longer held.
 
-        Two processes on one directory are one node that votes twice, or decides twice.
+        Two processes on one directory would let a node vote or decide twice.
         """
         if self._lock is None or not self._lock.held():
-            raise StorageError("its lock was removed while this process held it, so another one may have it as well")
+            raise StorageError("its lock file was removed, so another process may be using the directory")
 
     def has(self, name: str) -> bool:
-        """Whether there is a file of this name."""
+        """Return whether a file exists."""
         return name in self._files.names(self.path)
 
     def numbered(self) -> list[str]:
-        """Return the names of the segments and the checkpoints that there are, sorted."""
+        """Return the sorted names of the segment and checkpoint files."""
         return sorted(filter(NUMBERED.fullmatch, self._files.names(self.path)))
 
     def open(self, name: str, *, create: bool = False) -> OpenFile:
-        """Open a file, or make an empty one."""
+        """Open a file, or with ``create`` replace it with an empty one."""
         return self._files.open(self.path / name, create=create)
 
     def size(self, name: str) -> int:
@@ -88,18 +88,18 @@ class LogDirectory:
             file.close()
 
     def replace(self, name: str, content: bytes) -> None:
-        """Give a file another content; a crash leaves the old one or the new, whole."""
+        """Replace a file's content atomically and durably."""
         file = self.open(f"{name}.new", create=True)
         try:
             file.write(0, content)
-            file.sync()  # else the new name may be durable before what it names
+            file.sync()  # otherwise the rename could be durable before the content
         finally:
             file.close()
         self._files.rename(self.path / f"{name}.new", self.path / name)
         self.sync()
 
     def set_aside(self) -> str:
-        """Rename the files of the log, except the lock; return how the names begin now."""
+        """Rename the log's files, except the lock, and return their new prefix."""
         names = self._files.names(self.path)
         numbers = [int(found[1]) for found in map(SET_ASIDE.fullmatch, names) if found]
         prefix = f"{_ASIDE}{max(numbers, default=0) + 1}-"
@@ -110,26 +110,26 @@ class LogDirectory:
         return prefix
 
     def remove(self, names: Iterable[str]) -> None:
-        """Remove files. A crash may bring them back."""
+        """Remove files. The removal is not synced."""
         for name in names:
             self._files.remove(self.path / name)
 
     def sync(self, *, parent: bool = False) -> None:
-        """Return when the disk has the names, with ``parent`` that of the directory as well."""
+        """Sync the directory's entries, and with ``parent`` also its own entry."""
         self._files.sync_directory(self.path)
         if parent:
-            with suppress(PermissionError):  # whoever may not read it has not made the directory there
+            with suppress(PermissionError):  # if the parent is unreadable, this process did not create the directory
                 self._files.sync_directory(self.path.parent)
 
     def release(self) -> None:
-        """Let others in."""
+        """Release the lock."""
         if self._lock is not None:
             self._lock.release()
             self._lock = None
 
 
 def _make(path: Path, files: Files) -> None:
-    """Make a directory, and those above that are missing, so that they are there after a crash."""
+    """Create a directory and its missing parents durably."""
     try:
         files.make_directory(path)
     except FileExistsError:

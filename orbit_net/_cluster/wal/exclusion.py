@@ -1,4 +1,4 @@
-"""Keeping other processes from a file, by the means of each system."""
+"""An exclusive file lock for POSIX and Windows."""
 
 from __future__ import annotations
 

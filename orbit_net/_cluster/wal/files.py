@@ -1,4 +1,4 @@
-"""Everything that is done to a disk, as a protocol; and the disk of this machine."""
+"""The file system interface of the WAL, and its implementation for the local disk."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ def full_sync(descriptor: int) -> None:
 
 
 _DATA_SYNC: Final[Callable[[int], None]] = getattr(os, "fdatasync", full_sync)
-_HAS_PLACES: Final = hasattr(os, "pread") and hasattr(os, "pwrite")
-"""Whether the system reads and writes at a place of a file without going there first; Windows does not."""
+_HAS_PREAD: Final = hasattr(os, "pread") and hasattr(os, "pwrite")
+"""Whether the system has positional I/O (pread and pwrite). Windows does not."""
 _BINARY: Final[int] = getattr(os, "O_BINARY", 0)
 
 
 class OpenFile(Protocol):
-    """A file that is open for reading and writing. What is written is durable after the next :meth:`sync`."""
+    """A file that is open for reading and writing. Writes are durable after the next :meth:`sync`."""
 
     def size(self) -> int:
-        """Return how many bytes it has."""
+        """Return the file's size in bytes."""
         ...
 
     def read(self, offset: int, size: int) -> bytes:
@@ -59,11 +59,11 @@ class OpenFile(Protocol):
         ...
 
     def truncate(self, size: int) -> None:
-        """Cut the file to ``size`` bytes."""
+        """Truncate the file to ``size`` bytes."""
         ...
 
     def sync(self) -> None:
-        """Return when the disk has the content and the size. After an error nobody knows what it has."""
+        """Make the content and the size durable. After an error, the state on disk is unknown."""
         ...
 
     def close(self) -> None:
@@ -72,44 +72,42 @@ class OpenFile(Protocol):
 
 
 class FileLock(Protocol):
-    """A lock that ends with the process that has it."""
+    """An exclusive file lock, which is released when its process ends."""
 
     def held(self) -> bool:
-        """Whether it still keeps others out: its file may have been removed, or another put in its place."""
+        """Return whether the lock is still effective: its file may have been removed or replaced."""
         ...
 
     def release(self) -> None:
-        """Let others have it."""
+        """Release the lock."""
         ...
 
 
 class Files(Protocol):
-    """A disk. Calls block, and raise :class:`OSError` as the functions of :mod:`os` do.
+    """A file system. Methods block, and raise :class:`OSError` like the functions of :mod:`os`.
 
-    What is made here is for its owner alone: states, votes and decisions are nobody else's business.
-
-    Names are durable after a :meth:`sync_directory` of the directory that has them: those of new files and directories,
-    and what a rename or a removal did.
+    New files and directories are accessible only to their owner. Creations, renames and removals are durable after
+    :meth:`sync_directory` on the containing directory.
     """
 
     def make_directory(self, path: Path) -> None:
-        """Make one directory. Raises :class:`FileExistsError`; :class:`FileNotFoundError` without its parent."""
+        """Create one directory. Raises :class:`FileExistsError`, or :class:`FileNotFoundError` without its parent."""
         ...
 
     def check_privacy(self, directory: Path) -> None:
-        """Say in the log if others may read a directory, which was there before."""
+        """Log a warning if other users can read an existing directory."""
         ...
 
     def names(self, directory: Path) -> list[str]:
-        """Return the names of what is in a directory, in any order."""
+        """Return the entries of a directory, in any order."""
         ...
 
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
-        """Open a file that is there; with ``create``, make an empty one, in the place of what is there."""
+        """Open an existing file, or with ``create`` replace it with an empty one."""
         ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename a file or a directory, at one stroke; a file replaces one that has the name."""
+        """Rename a file or directory atomically, replacing an existing file."""
         ...
 
     def remove(self, path: Path) -> None:
@@ -117,34 +115,34 @@ class Files(Protocol):
         ...
 
     def sync_directory(self, path: Path) -> None:
-        """Return when the disk has the names in a directory."""
+        """Make a directory's entries durable."""
         ...
 
     def lock(self, path: Path) -> FileLock:
-        """Lock a file, which is made if it is not there. Raises :class:`BlockingIOError` while another has the lock."""
+        """Lock a file, creating it if needed. Raises :class:`BlockingIOError` if another process holds the lock."""
         ...
 
 
 class LocalFiles:
-    """The disk of this machine."""
+    """The local file system."""
 
     _sync: Callable[[int], None] | None = None
 
     def make_directory(self, path: Path) -> None:
-        """Make one directory."""
+        """Create one directory."""
         path.mkdir(DIRECTORY)
 
     def check_privacy(self, directory: Path) -> None:
-        """Warn of readers, once."""
+        """Log a warning, once, if other users can read the directory."""
         warn_of_readers(directory, "the data directory", _log)
 
     def names(self, directory: Path) -> list[str]:
-        """Return the names of what is in a directory."""
+        """Return the entries of a directory."""
         return os.listdir(directory)
 
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
-        """Open a file, or make one."""
-        kind = _LocalFile if _HAS_PLACES else _SeekingFile
+        """Open an existing file, or with ``create`` replace it with an empty one."""
+        kind = _LocalFile if _HAS_PREAD else _SeekingFile
         return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE), self._sync)
 
     def rename(self, old: Path, new: Path) -> None:
@@ -156,9 +154,9 @@ class LocalFiles:
         path.unlink()
 
     def sync_directory(self, path: Path) -> None:
-        """Return when the disk has the names in a directory."""
-        if not _HAS_PLACES:
-            return  # Windows opens no directories; NTFS has names in its journal before it answers
+        """Make a directory's entries durable."""
+        if not _HAS_PREAD:
+            return  # Windows cannot open a directory; NTFS journals its entries
         descriptor = os.open(path, os.O_RDONLY)
         try:
             (self._sync or full_sync)(descriptor)
@@ -171,11 +169,11 @@ class LocalFiles:
             lock = _LocalLock(path)
             if lock.held():
                 return lock
-            lock.release()  # it was removed between the opening and the locking: another may have a new one
+            lock.release()  # the file was removed between opening and locking
 
 
 class CustomSyncFiles(LocalFiles):
-    """The disk of this machine, on which ``sync`` makes the descriptor of a file or a directory durable."""
+    """The local file system, with a custom ``sync`` function for file and directory descriptors."""
 
     def __init__(self, sync: Callable[[int], None]) -> None:
         self._sync = sync
@@ -199,7 +197,7 @@ class _LocalFile:
 
     def write(self, offset: int, data: bytes) -> None:
         written = self._write(data, offset)
-        while written < len(data):  # a signal, a full disk, or more than 2 GiB: the next call goes on, or says why not
+        while written < len(data):  # a short write: the next call continues or raises the cause
             written += self._write(memoryview(data)[written:], offset + written)
 
     def _read(self, size: int, offset: int) -> bytes:
@@ -219,19 +217,19 @@ class _LocalFile:
 
 
 class _SeekingFile(_LocalFile):
-    """For Windows, where one thread must not go elsewhere in the file while another reads."""
+    """A file for Windows, where a lock makes each seek and its read or write atomic."""
 
     def __init__(self, descriptor: int, sync: Callable[[int], None] | None) -> None:
         super().__init__(descriptor, sync)
-        self._place = Lock()
+        self._seek_lock = Lock()
 
     def _read(self, size: int, offset: int) -> bytes:
-        with self._place:
+        with self._seek_lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
             return os.read(self._descriptor, size)
 
     def _write(self, data: bytes | memoryview, offset: int) -> int:
-        with self._place:
+        with self._seek_lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
             return os.write(self._descriptor, data)
 
@@ -252,7 +250,7 @@ class _LocalLock:
         return self._descriptor
 
     def held(self) -> bool:
-        """The lock is on the file, and not on its name: whoever opens the name later may lock another one."""
+        """Return whether the path still refers to the locked file."""
         try:
             return os.path.samestat(os.stat(self._path), self._locked)
         except FileNotFoundError:

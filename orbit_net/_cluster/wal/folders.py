@@ -1,11 +1,11 @@
-"""The rule by which every store accepts or refuses its folder, before it writes anything there.
+"""The check that every store runs on its folder before it writes anything there.
 
-- A newer format is refused.
+- A newer format is rejected.
 - A folder that holds the store's data is opened. Other files in it are ignored and never changed.
-- A folder without such data is new only if it holds nothing unknown. Otherwise it is refused: the unknown files may be
-  the data, in a format or a place that this version does not know.
+- A folder without such data is new only if it holds nothing unknown. Otherwise it is rejected: the unknown files may be
+  the data, in a format or a location that this version does not know.
 
-A refusal is a plain :class:`StorageError`. It is never :class:`StorageDamaged`, which invites replacing the files.
+A rejection is a plain :class:`StorageError`, never :class:`StorageDamaged`, which invites replacing the files.
 """
 
 from __future__ import annotations

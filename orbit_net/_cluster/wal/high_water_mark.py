@@ -1,4 +1,4 @@
-"""How far a log was acknowledged: what is missing below that was there once."""
+"""The WAL's high-water mark, which detects the loss of acknowledged writes."""
 
 from __future__ import annotations
 
@@ -16,39 +16,39 @@ if TYPE_CHECKING:
 
 _SLOT: Final = struct.Struct("<QQQ")
 _CHECKSUM: Final = struct.Struct("<I")
-_PLACES: Final = (0, 4_096)
-"""In pages of their own: a crash can only spoil the one that is being written."""
+_OFFSETS: Final = (0, 4_096)
+"""The offsets of the two slots. They are in separate pages, so a crash can damage only the one being written."""
 
 
 class HighWaterMark:
-    """The last generation of the manifest, and the last batch, that were acknowledged; in a file of two slots.
+    """The last acknowledged manifest generation and batch number, in a file with two alternating slots.
 
-    It is written after each sync and not synced itself: it costs a copy into the system's memory, survives the death
-    of the process, and is some seconds old after that of the machine. So it is a lower bound, and never wrong.
-    Raises :class:`StorageDamaged` for a file that has something else; one that was never written is at 0, of no log.
+    It is written after each sync but not synced itself, so it survives a process crash and lags a few seconds after a
+    power failure. That makes it a valid lower bound. A new file reads as zero; a corrupt one raises
+    :class:`StorageDamaged`.
     """
 
     def __init__(self, file: OpenFile, path: Path) -> None:
         self._file = file
         self._slot = 0
         self.log_id = self.generation = self.number = 0
-        slots = [file.read(place, _SLOT.size + _CHECKSUM.size) for place in _PLACES]
+        slots = [file.read(offset, _SLOT.size + _CHECKSUM.size) for offset in _OFFSETS]
         sound = [data for data in slots if data == _sealed(data[: _SLOT.size])]
         if sound:
             newest = max(sound, key=lambda data: _SLOT.unpack_from(data)[1:])
             self.log_id, self.generation, self.number = _SLOT.unpack_from(newest)
             self._slot = slots.index(newest)
-        elif any(map(any, slots)):  # a first write that a crash has cut leaves zeros
-            raise StorageDamaged(f"{path} is damaged: neither of its checksums fits")
+        elif any(map(any, slots)):  # an interrupted first write leaves zeros
+            raise StorageDamaged(f"{path} is damaged: checksum mismatch in both slots")
 
     def raise_to(self, generation: int, number: int) -> None:
-        """Take note of what is durable now, in the place of the older note."""
+        """Record a new mark in the older slot."""
         self.generation, self.number = generation, number
         self._slot ^= 1
-        self._file.write(_PLACES[self._slot], _sealed(_SLOT.pack(self.log_id, generation, number)))
+        self._file.write(_OFFSETS[self._slot], _sealed(_SLOT.pack(self.log_id, generation, number)))
 
     def sync(self) -> None:
-        """Return when the disk has it."""
+        """Make the mark durable."""
         self._file.sync()
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""What belongs to a log: a small file that is replaced whole."""
+"""The WAL's manifest: a small, atomically replaced file that lists its segments and checkpoint."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ field ``format`` as they are, so that this one can tell them from damage."""
 
 @dataclass(frozen=True, slots=True)
 class SegmentInfo:
-    """A segment: the number of its file, that of its first batch, and the running checksum before it."""
+    """A segment's file number, the number of its first batch, and the running checksum before that batch."""
 
     file: int
     first: int
@@ -31,7 +31,7 @@ class SegmentInfo:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointInfo:
-    """A whole checkpoint: the number of its file, its bytes, and the running checksum at its end."""
+    """A complete checkpoint's file number, size in bytes, and final running checksum."""
 
     file: int
     size: int
@@ -40,7 +40,7 @@ class CheckpointInfo:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The files of the log ``log_id``. ``generation`` counts the manifests; batches before ``first`` are forgotten."""
+    """The files of the log ``log_id``. ``generation`` counts the manifests; batches before ``first`` are obsolete."""
 
     log_id: int
     segments: tuple[SegmentInfo, ...]
@@ -64,7 +64,7 @@ class Manifest:
         """Read what :meth:`encode` wrote; raises :class:`StorageError`."""
         text = data[9:-1]
         if data != b"%08x %s\n" % (zlib.crc32(text), text):
-            raise StorageDamaged(f"{path} is damaged: its checksum does not fit")
+            raise StorageDamaged(f"{path} is damaged: checksum mismatch")
         try:
             fields: dict[str, Any] = read_json(text)
             version = fields.pop("format")

@@ -1,4 +1,4 @@
-"""A log of records: what is acknowledged is read back whole, or refused."""
+"""The write-ahead log: atomic, durable appends of record batches, with checkpoints."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ _LEAST_LOG: Final = 1_048_576
 
 
 class RecordLog:
-    """Keeps records, and a checkpoint in place of the older ones, in ``directory``, which is made.
+    """A write-ahead log in ``directory``, with a checkpoint that replaces its older records.
 
-    An append is one write and one sync. The calls block and come one at a time, :meth:`load` first; only
-    :meth:`checkpoint` may run beside the others, in a thread of its own. ``random`` gives a new log its id.
+    An append is one write and one sync. Methods block and must be called one at a time, :meth:`load` first; only
+    :meth:`checkpoint` may run concurrently, on another thread. ``random`` is the source of a new log's ID.
 
-    - ``log-N``: segments of 4 MiB. Each batch of records continues the checksum of the one before.
-    - ``checkpoint-N``: the last checkpoint.
-    - ``manifest``: names them, and the log. It is replaced whole.
-    - ``mark``: how far the log was acknowledged.
-    - ``lock``: keeps other processes out.
+    - ``log-N``: segments of 4 MiB. Each batch continues the checksum of the previous one.
+    - ``checkpoint-N``: the latest checkpoint.
+    - ``manifest``: the log ID and the list of those files. It is replaced atomically.
+    - ``mark``: the last acknowledged write.
+    - ``lock``: excludes other processes.
 
-    What a crash has torn is cut at the next start. Whatever else is missing, changed, or older than the rest raises
-    :class:`StorageDamaged`, whose text ends with ``advice``. The first error of the disk ends the log: after a failed
-    sync nobody knows what the disk holds, so every later call raises :class:`StorageError`.
+    A torn final write is truncated on load. Any other missing, changed or stale file raises :class:`StorageDamaged`,
+    whose message ends with ``advice``. After the first disk error every call raises :class:`StorageError`, because the
+    disk contents are unknown after a failed sync.
     """
 
     def __init__(
@@ -67,17 +67,17 @@ class RecordLog:
         self._segment_bytes = segment_bytes
         self._failure: Exception | None = None
         self._switch = Lock()
-        """Held while it changes what the log consists of."""
+        """Held while the set of files changes."""
         self._manifest = Manifest(0, ())
         self._mark: HighWaterMark | None = None
         self._segment: Segment | None = None
-        self._checkpoints = 0  # begun
-        self._grown = 0  # bytes since the last of them
+        self._checkpoints = 0  # checkpoints started
+        self._grown = 0  # bytes appended since the last checkpoint
 
     # --- reading ---------------------------------------------------------------------------------
 
     def load(self) -> list[Batch]:
-        """Return what was appended and is not forgotten, and be ready to go on. Closes the log when it raises."""
+        """Recover the log and return its current batches. On an error the log is closed."""
         try:
             return self._guard(self._load)
         except StorageError:
@@ -94,7 +94,7 @@ class RecordLog:
             self._create(self._mark)
         self._manifest = Manifest.decode(directory.read("manifest"), directory.path / "manifest")
         batches, self._segment = recover(directory, self._manifest, self._mark)
-        # The process before may have been killed between its steps: what this one tells others has to be durable.
+        # The previous process may have died before a sync, so make everything that is now visible durable.
         directory.sync()
         self._acknowledge(durably=True)
         directory.remove(set(directory.numbered()) - self._manifest.files)
@@ -103,11 +103,11 @@ class RecordLog:
         return batches
 
     def _create(self, mark: HighWaterMark) -> None:
-        """Begin a log. A crash meanwhile leaves empty files; others had a manifest once."""
+        """Create a new log. An interrupted creation leaves only empty files; any data implies a lost manifest."""
         directory = self._directory
         if mark.generation or any(map(directory.size, directory.numbered())):
-            raise StorageDamaged(f"{directory.path / 'manifest'} is missing, and what it named is there")
-        mark.log_id = mark.log_id or self._random.randrange(1, 2**64)  # it may have got one before such a crash
+            raise StorageDamaged(f"{directory.path / 'manifest'} is missing, but the directory holds data of a log")
+        mark.log_id = mark.log_id or self._random.randrange(1, 2**64)  # an interrupted creation may have assigned one
         mark.raise_to(0, 0)
         mark.sync()
         first = SegmentInfo(1, 1, _seed(mark.log_id))
@@ -117,12 +117,12 @@ class RecordLog:
 
     @property
     def path(self) -> Path:
-        """The directory."""
+        """The log's directory."""
         return self._directory.path
 
     @property
     def log_id(self) -> int:
-        """The random number that a log has from its beginning to its end; 0 before :meth:`load`."""
+        """The log's random, permanent ID, or 0 before :meth:`load`."""
         return self._manifest.log_id
 
     @property
@@ -132,11 +132,11 @@ class RecordLog:
 
     @property
     def number(self) -> int:
-        """How many batches were appended since the beginning: the number of the last one."""
+        """The number of the last batch, which is the count of all appends."""
         return 0 if self._segment is None else self._segment.number
 
     def read_checkpoint(self) -> Iterator[bytes]:
-        """Yield the pieces of the last checkpoint. Raises :class:`StorageDamaged`, at the latest at its end."""
+        """Yield the chunks of the latest checkpoint. Raises :class:`StorageDamaged` during the iteration."""
         stored = self.stored_checkpoint
         if stored is not None:
             pieces = iter(stored)
@@ -145,7 +145,7 @@ class RecordLog:
 
     @property
     def stored_checkpoint(self) -> StoredCheckpoint | None:
-        """The last checkpoint, to be read at leisure while the log goes on."""
+        """The latest checkpoint, which can be read while the log is in use, or None."""
         info = self._manifest.checkpoint
         return None if info is None else self._stored(info)
 
@@ -157,7 +157,7 @@ class RecordLog:
     # --- writing ---------------------------------------------------------------------------------
 
     def append(self, records: Sequence[bytes]) -> int:
-        """Write records as one batch, which survives whole or not at all; return its number when the disk has it."""
+        """Append the records as one atomic batch, and return its number once it is durable."""
         with self._switch:
             return self._guard(lambda: self._append(records))
 
@@ -176,7 +176,7 @@ class RecordLog:
         return self._segment
 
     def _roll(self, last: Segment) -> Segment:
-        """Go on in a new segment. The manifest names it before anything is in it."""
+        """Start a new segment. It is added to the manifest before anything is written to it."""
         info = SegmentInfo(self._manifest.segments[-1].file + 1, last.number + 1, last.checksum)
         file = self._directory.open(segment_name(info.file), create=True)
         self._segment = Segment(file, 0, last.number, last.checksum)
@@ -185,10 +185,10 @@ class RecordLog:
         return self._segment
 
     def _replace_manifest(self, **changes: Any) -> None:
-        self._directory.sync()  # what it names has to be there when it is
+        self._directory.sync()  # the files that it lists must be durable first
         self._manifest = replace(self._manifest, generation=self._manifest.generation + 1, **changes)
         self._directory.replace("manifest", self._manifest.encode())
-        # The mark is what tells an old manifest from this one: nothing may be built on it, or removed, before.
+        # Only the mark detects a stale manifest, so sync it before anything depends on the new one.
         self._acknowledge(durably=True)
 
     def _acknowledge(self, *, durably: bool = False) -> None:
@@ -199,15 +199,15 @@ class RecordLog:
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether the log is several times as large as the state: then a checkpoint costs each record little."""
+        """Whether the log is several times larger than the state, so that a checkpoint's cost is amortised."""
         info = self._manifest.checkpoint
         return self._grown >= max(_LEAST_LOG, _STATE_FACTOR * info.size if info else 0)
 
     def checkpoint(self, pieces: Iterable[bytes], *, first: int | None = None) -> StoredCheckpoint | None:
-        """Store the whole state, in pieces, and forget the batches before ``first``: by default all until now.
+        """Store the complete state from ``pieces``, and discard the batches before ``first`` (by default all).
 
-        What ``pieces`` raises is raised, and nothing has changed then. Of two at a time the later one stands; None for
-        the other.
+        If ``pieces`` raises, nothing changes. Of two concurrent checkpoints the later one wins, and the other returns
+        None.
         """
         with self._switch:
             first = first or self.number + 1
@@ -247,10 +247,10 @@ class RecordLog:
         self._directory.remove(before.files - self._manifest.files)
         return True
 
-    # --- ends ------------------------------------------------------------------------------------
+    # --- failure and closing ---------------------------------------------------------------------
 
     def set_aside(self) -> str:
-        """Rename the files of a damaged log, so that :meth:`load` begins another; return how their names begin now."""
+        """Rename the files of a damaged log so that :meth:`load` starts a new one, and return their prefix."""
         self._failure = None
         try:
             self._guard(self._directory.acquire)
@@ -259,10 +259,10 @@ class RecordLog:
             self.close()
 
     def _guard(self, action: Callable[[], T]) -> T:
-        """Run one step; after an error there is no other."""
+        """Run an operation, unless an earlier one has failed."""
         path = self._directory.path
         if self._failure is not None:
-            raise StorageError(f"{path} failed before: {self._failure}") from self._failure
+            raise StorageError(f"{path} is unusable after an earlier error: {self._failure}") from self._failure
         try:
             return action()
         except StorageDamaged as error:
@@ -273,7 +273,7 @@ class RecordLog:
             raise StorageError(f"{path}: {error}") from error
 
     def close(self) -> None:
-        """Close the files and let other processes in."""
+        """Close the files and release the lock."""
         for file in (self._segment, self._mark):
             if file is not None:
                 file.close()
@@ -285,5 +285,5 @@ class RecordLog:
 
 
 def _seed(*numbers: int) -> int:
-    """Return the checksum that a file begins with: it fits no file of another log, or of another name."""
+    """Return a file's initial checksum, which ties the file to its log and its name."""
     return zlib.crc32(repr(numbers).encode())

@@ -1,4 +1,4 @@
-"""Reading the segments of a log at its start: the end that a crash has torn is cut, everything else has to be there."""
+"""WAL recovery: reads and verifies the segments, and truncates a torn final write."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) -> tuple[list[Batch], Segment]:
-    """Return the batches that are not forgotten, and the segment to go on with. Raises :class:`StorageDamaged`."""
+    """Return the current batches and the segment to append to. Raises :class:`StorageDamaged`."""
     _check_files(directory, manifest, mark)
     batches: list[Batch] = []
     last = manifest.segments[-1]
@@ -24,7 +24,7 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
     for info in manifest.segments:
         path = directory.path / segment_name(info.file)
         if (info.first, info.checksum) != (number + 1, checksum):
-            raise StorageDamaged(f"{path} begins with write {info.first}, but {number} is the last one before it")
+            raise StorageDamaged(f"{path} starts with write {info.first}, but the previous segment ends with {number}")
         data, size = directory.read(path.name), 0
         while size < len(data):
             batch = read_batch(data, size, number + 1, checksum)
@@ -38,23 +38,23 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
         raise StorageDamaged(f"{directory.path} ends with write {number}, but {mark.number} were acknowledged")
     file = directory.open(segment_name(last.file))
     file.truncate(size)
-    # Of what a killed process has written nobody knows whether the disk has it; and were the cut not durable, a crash
-    # during the next write could leave the old end behind the new beginning.
+    # Sync what a killed process may have left unsynced. The truncation must be durable too, or a crash in the next
+    # write could leave old bytes after new ones.
     file.sync()
     return [batch for batch in batches if batch.number >= manifest.first], Segment(file, size, number, checksum)
 
 
 def _check_files(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) -> None:
-    """Raise :class:`StorageDamaged` for files that are not of one log and one moment."""
+    """Raise :class:`StorageDamaged` if the files are from different logs or different points in time."""
     path = directory.path
     if mark.log_id != manifest.log_id:
-        raise StorageDamaged(f"{path / 'mark'} is not of the log that {path / 'manifest'} is of")
+        raise StorageDamaged(f"{path / 'mark'} and {path / 'manifest'} belong to different logs")
     if mark.generation > manifest.generation:
         raise StorageDamaged(f"{path / 'manifest'} is an old copy: {manifest.generation} of {mark.generation}")
     there = directory.numbered()
     for name in sorted(manifest.files.difference(there)):
         raise StorageDamaged(f"{path / name} is missing")
-    # The manifest names a segment before anything is written to it. (Names of checkpoints come before all of these.)
+    # A segment is listed in the manifest before it is written. (Checkpoint names sort before segment names.)
     for name in there:
         if name > segment_name(manifest.segments[-1].file) and directory.size(name):
             raise StorageDamaged(f"{path / name} is newer than {path / 'manifest'}")

@@ -1,4 +1,4 @@
-"""The last file of a log: what is new is written behind its end."""
+"""The WAL's active segment, to which batches are appended."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Segment:
-    """``number`` is that of the last batch of the log, ``checksum`` the running one, ``size`` that of this file."""
+    """The active segment file: its ``size``, and the ``number`` and running ``checksum`` of the log's last batch."""
 
     __slots__ = ("_file", "checksum", "number", "size")
 
@@ -24,7 +24,7 @@ class Segment:
         self.checksum = checksum
 
     def append(self, records: Iterable[bytes]) -> int:
-        """Write a batch, and return its bytes when the disk has them."""
+        """Write and sync a batch, and return its size in bytes."""
         data, checksum = pack_batch(records, self.number + 1, self.checksum)
         self._file.write(self.size, data)
         self._file.sync()

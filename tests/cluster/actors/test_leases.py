@@ -65,7 +65,7 @@ async def test_a_lost_lease_is_told_once_with_what_to_do(shelf, caplog):
                 await node.ref("Book", key, timeout=1.0).invoke("read")
         assert not node.actors.active
         lost, refused = warnings(caplog)
-        assert "n1 has lost its lease: no answer in time from " in lost
+        assert "n1 lost its lease: etcd request to " in lost
         assert "see to the way to the directory" in lost
         assert "Book/0 is not activated here: the node default:n1 has no lease" in refused
 
@@ -80,8 +80,8 @@ async def test_a_clock_that_was_set_is_told_once(shelf, caplog):
             members.step += step
             await anyio.sleep(3 * LEASE)
             [told] = warnings(caplog)
-            assert f"was set by {step:+} s" in told
-            assert "see to the time service" in told
+            assert f"jumped by {step:+} s" in told
+            assert "NTP" in told
         assert members.nodes["n1"].directory.lease == lease
 
 

@@ -41,7 +41,7 @@ async def test_a_name_is_looked_into_once():
     assert all(speaker.is_node(NodeId("shop")) for _ in range(3))
     assert looked == []
     assert speaker.is_node(N1)
-    with pytest.raises(GRPCError, match="is this node itself"):
+    with pytest.raises(GRPCError, match="claims to be this node"):
         speaker.is_node(ME)
 
 

@@ -85,10 +85,10 @@ def test_what_is_proved_counts_alone():
     [
         (None, N1, None),
         (None, N2, "prod:n2 is not a member of this cluster"),
-        (None, NodeId("me"), "default:me is this node itself"),
+        (None, NodeId("me"), "the peer claims to be this node, default:me"),
         (ClusterSecurity(), N1, None),
-        (ClusterSecurity(), N2, "it is not certain that this is prod:n2"),
-        (ClusterSecurity(trusted=["10.0.0.0/8"]), NodeId("me"), "default:me is this node itself"),
+        (ClusterSecurity(), N2, "the peer is not authenticated as prod:n2"),
+        (ClusterSecurity(trusted=["10.0.0.0/8"]), NodeId("me"), "the peer claims to be this node, default:me"),
         (ClusterSecurity(trusted=["10.0.0.0/8"]), N2, "prod:n2 is not a member of this cluster"),
         (ClusterSecurity(trusted=["10.0.0.0/8"], allow=lambda node: node == N2), N2, None),
         (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is not a member of this cluster"),
@@ -117,8 +117,8 @@ async def test_refusals_are_logged_once_a_minute_and_host(caplog):
     assert len(gate._refusals._hosts) == 1_024
     lines = [record.getMessage() for record in caplog.records if "10.1.2.3" in record.getMessage()]
     assert lines == [
-        "10.1.2.3:4711 was refused 1 times, the last time because prod:n2 is not a member of this cluster",
-        "10.1.2.3:4711 was refused 60 times, the last time because prod:n2 is not a member of this cluster",
+        "rejected 1 requests from 10.1.2.3:4711; the latest reason: prod:n2 is not a member of this cluster",
+        "rejected 60 requests from 10.1.2.3:4711; the latest reason: prod:n2 is not a member of this cluster",
     ]
 
 
@@ -144,7 +144,7 @@ async def test_what_a_layer_refuses_for_reasons_of_its_own(caplog):
     assert gate.objection(Peer(HERE), N1) is None
     error = gate.refusal(Peer(HERE), "it is Sunday")
     assert (error.status, error.message, gate.refused) == (Status.PERMISSION_DENIED, "it is Sunday", 1)
-    assert "10.1.2.3:4711 was refused 1 times, the last time because it is Sunday" in caplog.text
+    assert "rejected 1 requests from 10.1.2.3:4711; the latest reason: it is Sunday" in caplog.text
 
 
 @pytest.mark.anyio

@@ -102,10 +102,10 @@ async def test_a_web_shop_is_no_node(tmp_path):
             for source in (None, "shop"):
                 answers = await answers_to(stub, invocation(1, "x", "where", "[]", kind="Place-a", source=source))
                 assert answers[1].invocation_response.value == '"a"'
-            with pytest.raises(RpcError, match="it is not certain that this is default:b") as caught:
+            with pytest.raises(RpcError, match="the peer is not authenticated as default:b") as caught:
                 await answers_to(stub, invocation(1, "x", "where", "[]", kind="Place-a", source="b"))
             assert caught.value.status is Status.PERMISSION_DENIED
-            with pytest.raises(RpcError, match="it is not certain that this is default:b"):
+            with pytest.raises(RpcError, match="the peer is not authenticated as default:b"):
                 news = {"orbit-node": "default:b", "orbit-node-status": "STOPPED"}
                 await stub.get_connection_info(ConnectionInfoRequestProto(), metadata=news)
         # A whole node that goes by the name of another, and one that listens where another should.

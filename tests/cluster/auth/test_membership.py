@@ -84,7 +84,7 @@ async def test_one_who_does_not_know_it_gets_no_connection():
     visitors = Visitors(secured(NEW).service)
     async with visitors.channel(secured(OLD)) as channel:
         text = await refusal(channel)
-    assert "does not take this for a node: the proof is not that of a node of this cluster" in text
+    assert "rejected this node: invalid proof" in text
     assert visitors.identities == [None]
 
 
@@ -147,9 +147,7 @@ async def test_those_who_try_again_and_again_are_logged_once(caplog):
         async with visitors.channel(secured(OLD)) as channel:
             await refusal(channel)
     lines = [record.getMessage() for record in caplog.records if record.name == "orbit_net.security"]
-    assert lines == [
-        "local was refused 1 times, the last time because it has not proved that it belongs to the cluster"
-    ]
+    assert lines == ["rejected 1 requests from local; the latest reason: it failed the cluster secret handshake"]
 
 
 async def test_the_secret_changes_while_the_cluster_runs():

@@ -295,7 +295,7 @@ async def test_nobody_there():
     """Entering without an etcd ends with OrbitTimeout, in time."""
     nobody = EtcdNodeResolver(["127.0.0.1:1"], settings=replace(FAST, timeout=0.3))
     async with virtual_time(patience=0.1):  # for the refusal, which is the system's
-        with pytest.raises(OrbitTimeout, match=r"no answer in time from 127.0.0.1:1; .*refused"):
+        with pytest.raises(OrbitTimeout, match=r"127.0.0.1:1 timed out; .*refused"):
             async with nobody:
                 pass
 

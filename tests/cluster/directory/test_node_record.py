@@ -77,7 +77,7 @@ async def test_etcd_holds_what_is_no_node(caplog):
             etcd.store.put(PutRequest(key=resolver._keys.actor(actor), value=b"\xff"))
             await until(lambda: resolver.cached_owner(actor) is None)
             for _ in range(2):
-                with pytest.raises(AddressableNotFound, match="does not say who has Ledger/a"):
+                with pytest.raises(AddressableNotFound, match="owner of Ledger/a"):
                     await resolver.resolve_addressable(actor)
             assert len(warnings()) == 1
             assert await resolver.resolve_addressable(AddressableReference("Ledger", StringKey("b"))) == N1.id

@@ -219,7 +219,7 @@ async def test_members_change():
             assert (await refusal(stub.member_add(MemberAddRequest(peer_ur_ls=urls))))[0] is Status.INVALID_ARGUMENT
         away = await refusal(stub.member_add(MemberAddRequest(peer_ur_ls=["http://e:1"])))
         assert away[0] is Status.FAILED_PRECONDITION
-        assert "nothing answers at e:1" in away[1]
+        assert "e:1 does not respond" in away[1]
 
 
 async def test_the_leader_hands_over():

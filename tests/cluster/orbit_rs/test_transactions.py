@@ -147,6 +147,6 @@ async def test_an_operator_is_refused_while_the_coordinator_answers():
         identity = TransactionId.generate(NodeId("b"))
         operation = TransactionOperation("1", account("a"), "debit", {"amount": 30})
         await a.participants.prepare(account("a"), identity, [operation])
-        with pytest.raises(TransactionRefused, match="answers"):
+        with pytest.raises(TransactionRefused, match="ABORTED"):
             await a.participants.resolve(identity, commit=True)
         assert (a.participants.doubtful, a.state(account("a"))["balance"]) == ([], 100)

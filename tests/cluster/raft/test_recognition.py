@@ -218,7 +218,7 @@ async def test_a_secret_is_given_once():
         await leader.consensus.add_node(NodeId("d"), joiner.address)
         await until(lambda: joiner.store.values == {"x": 1})
         stranger = await cluster.start("e", security=ClusterSecurity(secret=ClusterSecret("something else here")))
-        with pytest.raises(RpcError, match="does not take this for a node"):
+        with pytest.raises(RpcError, match="rejected this node"):
             await stranger.transport.send_vote_request(NodeId("a"), VoteRequest(9, "default:e", "", 0, 0))
 
 
@@ -288,7 +288,7 @@ async def test_one_security_for_a_node():
         async with GrpcRaftTransport(node, {}) as transport:
             with pytest.raises(ConfigurationError, match="already open"):
                 await consensus.start(transport)
-        with pytest.raises(ConfigurationError, match="the place for tls"):
+        with pytest.raises(ConfigurationError, match="not both"):
             await start_raft_server(consensus, "127.0.0.1:0", tls=TlsConfig())
     consensus = RaftConsensus(node, [node], security=ClusterSecurity(tls=TlsConfig()))
     async with consensus:

@@ -69,7 +69,7 @@ def test_a_term_is_not_left_for_one_that_is_out_of_reach(kind, term):
     assert step(node, messages(term)[kind]) == []
     assert (repr(node.core), node.core.refusals.count) == (before, 1)
     assert node.core.refusals.last == f"b sent term {term}, but the local term is 3"
-    assert repr(node.core.refusals) == "<Refusals: 1>"
+    assert repr(node.core.refusals) == "<RejectedMessages: 1>"
 
 
 def test_a_node_that_was_alone_for_years_is_heard():

@@ -280,7 +280,7 @@ def test_a_snapshot_that_was_replaced_cannot_be_read(tmp_path):
     old = storage.snapshot
     begun = iter(old.data)
     storage.compact(Snapshot(2, 1, data=[b"two"]), 1)
-    with pytest.raises(StorageError, match="not there any more"):
+    with pytest.raises(StorageError, match="no longer exists"):
         next(begun)
     assert b"".join(storage.snapshot.data) == b"two"
     storage.persist(None, None, [entry(4)])

@@ -163,7 +163,7 @@ def test_damage_is_refused_with_what_to_do(tmp_path):
     storage.close()
     log = tmp_path / "log-000000000001"
     log.write_bytes(log.read_bytes().replace(b"precious", b"Precious"))
-    with pytest.raises(StorageDamaged, match=r"log-000000000001 is damaged at byte .* its checksum does not fit"):
+    with pytest.raises(StorageDamaged, match=r"log-000000000001 is damaged at byte .* checksum mismatch"):
         DurableStorage(tmp_path).load()
 
 
@@ -201,9 +201,9 @@ def test_an_error_of_the_disk_ends_the_storage(tmp_path, monkeypatch):
     with pytest.raises(StorageError, match="No space left"):
         storage.persist(HardState(1), None, [entry(1)])
     monkeypatch.undo()
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         storage.persist(None, None, [entry(1)])
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         storage.compact(Snapshot(1, 1), 1)
     storage.close()
 

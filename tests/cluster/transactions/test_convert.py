@@ -179,7 +179,11 @@ BROKEN = [
     ]
 ] + [
     ("prepare", lambda part: setattr(part, "timeout_ms", -1), "timeout_ms: "),
-    ("prepare", lambda part: setattr(part.operations[0], "operation_data", ""), r"operations\[0\].operation_data: it"),
+    (
+        "prepare",
+        lambda part: setattr(part.operations[0], "operation_data", ""),
+        r"operations\[0\].operation_data: invalid JSON",
+    ),
     ("prepare", lambda part: setattr(part.operations[0], "operation_data", "[NaN]"), r"operations\[0\].operation_data"),
     (
         "prepare",
@@ -189,7 +193,7 @@ BROKEN = [
     (
         "prepare",
         lambda part: setattr(part.operations[0], "compensation_data", "{"),
-        r"operations\[0\].compensation_data: it",
+        r"operations\[0\].compensation_data: invalid JSON",
     ),
     ("prepare", lambda part: setattr(part.operations[0], "operation_id", ""), r"operations\[0\].operation_id: "),
     ("prepare", lambda part: setattr(part.operations[0], "operation_type", ""), r"operations\[0\].operation_type: "),
@@ -199,7 +203,7 @@ BROKEN = [
         r"operations\[0\].target_actor_type: ",
     ),
     ("vote", lambda part: setattr(part, "vote", None), "vote: it is missing"),
-    ("vote", lambda part: setattr(part.vote, "vote_type", 7), "vote.vote_type: there is no value with the number 7"),
+    ("vote", lambda part: setattr(part.vote, "vote_type", 7), "vote.vote_type: unknown enum value 7"),
     ("vote", lambda part: setattr(part, "participant_type", ""), "participant_type: "),
     ("acknowledge", lambda part: setattr(part, "participant_type", ""), "participant_type: "),
     ("status_response", lambda part: setattr(part, "state", None), "state: it is missing"),

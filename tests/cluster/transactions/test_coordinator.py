@@ -262,7 +262,7 @@ async def test_a_disk_that_hangs():
     with anyio.fail_after(HANG):
         async with TransactionCoordinator(HERE, actors, log=log, config=config) as coordinator:
             identity = await begun(coordinator, A)
-            with pytest.raises(TransactionInDoubt, match=r"the end of .* is not known"):
+            with pytest.raises(TransactionInDoubt, match=r"outcome of .* is unknown"):
                 await coordinator.commit_transaction(identity)
             assert [kind for kind, *_ in actors.sent] == ["Prepare"]
             log.gate.release(9)

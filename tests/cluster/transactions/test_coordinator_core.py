@@ -304,7 +304,7 @@ def test_orders_that_cannot_be():
         vote(core, identity, A)
     with pytest.raises(TransactionRefused, match="duplicate operation"):
         core.add_operation(identity, TransactionOperation("0", B, "add"))
-    with pytest.raises(TransactionRefused, match="is not known"):
+    with pytest.raises(TransactionRefused, match="is unknown"):
         core.commit(TransactionId.generate(HERE), 0.0)
     core.commit(identity, 0.0)
     with pytest.raises(TransactionRefused, match="preparing"):

@@ -464,7 +464,7 @@ async def test_misuse_is_told():
             with pytest.raises(ConfigurationError, match="once"):
                 async with part:
                     pass
-        with pytest.raises(ConfigurationError, match="registered already"):
+        with pytest.raises(ConfigurationError, match="already registered"):
             node.register("Account-a", None)
     with pytest.raises(ConfigurationError, match="not open"):
         await node.coordinator.begin_transaction()

@@ -108,7 +108,7 @@ async def test_the_steps_of_the_coordinator(every, step):
         elif step == "add":
             await knife(coordinator.add_operation, identity, operation)
             if not knife.cut:
-                with pytest.raises(TransactionRefused, match="there already"):
+                with pytest.raises(TransactionRefused, match="duplicate"):
                     await coordinator.add_operation(identity, operation)
             else:
                 await coordinator.add_operation(identity, operation)

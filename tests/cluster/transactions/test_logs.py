@@ -186,7 +186,7 @@ def test_the_first_error_is_the_last_word(tmp_path):
     with pytest.raises(StorageError, match="the disk is gone"):
         log.write([Voted(SINGLE, id_at(), "1")])
     files.broken = False
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         log.write([Voted(SINGLE, id_at(), "1")])
     log.close()
     log = DiskVoteLog(tmp_path / "log")

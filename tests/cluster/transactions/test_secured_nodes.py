@@ -80,7 +80,7 @@ async def test_a_certificate_of_the_same_authority_is_no_node(tmp_path):
         async with Channel(nodes["b"].target, tls=issuer.tls("shop")) as channel:
             stub = TransactionServiceStub(channel)
             assert (await stub.transaction_health_check(HealthCheckRequest(), timeout=HANG)).version
-            with pytest.raises(RpcError, match="it is not certain that this is default:a") as raised:
+            with pytest.raises(RpcError, match="the peer is not authenticated as default:a") as raised:
                 await stub.send_transaction_message(request, timeout=HANG)
         assert raised.value.status is Status.PERMISSION_DENIED
         assert nodes["b"].service.gate.refused == 1
@@ -93,7 +93,7 @@ async def test_a_node_by_a_wrong_name_commits_nothing(tmp_path):
     async with cluster(issuer, "a", "b") as nodes:
         impostor = ClusterSecurity(tls=issuer.tls("shop"))
         async with TransactionNode(NodeId("a"), nodes["a"].sender.resolver, security=impostor) as node:
-            with pytest.raises(TransactionAborted, match="it is not certain that this is default:a"):
+            with pytest.raises(TransactionAborted, match="the peer is not authenticated as default:a"):
                 await transfer(node, account("b"), account("a"), 10)
 
 
@@ -102,9 +102,9 @@ def test_where_security_is_said_once():
     tls, resolver = TlsConfig(), StaticNodeResolver([])
     security = ClusterSecurity(secret=ClusterSecret("known to all nodes"), tls=tls)
     for make in (GrpcTransactionMessageSender, TransactionNode):
-        with pytest.raises(ConfigurationError, match="give tls or security, not both"):
+        with pytest.raises(ConfigurationError, match="tls or security, not both"):
             make(NodeId("a"), resolver, tls=tls, security=security)
-    with pytest.raises(ConfigurationError, match="give security or a pool, not both"):
+    with pytest.raises(ConfigurationError, match="security or a pool, not both"):
         GrpcTransactionMessageSender(NodeId("a"), resolver, pool=ConnectionPool(), security=security)
     assert TransactionNode(NodeId("a"), resolver, pool=ConnectionPool(), security=security).service.exposed is None
     assert "change them" in TransactionNode(NodeId("a"), resolver).service.exposed

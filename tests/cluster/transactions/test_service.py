@@ -301,7 +301,7 @@ async def test_questions():
     answer = reply_of(await service.send_transaction_message(request(QueryStatus(ID), coordinator_of(HERE))))
     assert answer == StatusResponse(ID, TransactionState(StateKind.COMMITTING))
     response = await service.send_transaction_message(request(QueryStatus(ID)))
-    assert (response.success, response.error_message) == (False, f"Account/a knows nothing of {ID}")
+    assert (response.success, response.error_message) == (False, f"Account/a does not know the transaction {ID}")
     await service.send_transaction_message(request(Commit(ID)))
     answer = reply_of(await service.send_transaction_message(request(QueryStatus(ID))))
     assert answer == StatusResponse(ID, TransactionState(StateKind.PREPARED))

@@ -255,9 +255,9 @@ def test_the_first_error_of_the_disk_ends_the_log(tmp_path, monkeypatch, at):
     with pytest.raises(StorageError, match="No space left on device"):
         for number in range(9):
             log.append([b"%d" % number * 50])
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         log.append([b"x"])
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         log.checkpoint([b"x"])
     log.close()
 
@@ -563,9 +563,9 @@ def test_a_lock_that_was_removed_is_noticed(tmp_path):
     (tmp_path / "lock").unlink()
     second = open_log(tmp_path)
     second.load()
-    with pytest.raises(StorageError, match="its lock was removed"):
+    with pytest.raises(StorageError, match="lock file was removed"):
         first.append([b"y"])
-    with pytest.raises(StorageError, match="failed before"):
+    with pytest.raises(StorageError, match="earlier error"):
         first.checkpoint([b"y"])
     second.append([b"z"])
     first.close()

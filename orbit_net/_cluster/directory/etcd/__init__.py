@@ -1,4 +1,4 @@
-"""The directory in etcd, spoken to over this library's own channels."""
+"""The cluster directory in etcd, accessed through this library's gRPC client."""
 
 from orbit_net._cluster.directory.etcd.client import EtcdClient
 from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver

@@ -1,4 +1,4 @@
-"""What etcd holds and should not, told once."""
+"""Deduplicated warnings about invalid directory values in etcd."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ _log: Final = logging.getLogger("orbit_net.directory")
 
 
 class InvalidValueLog:
-    """Warns of each value that cannot be read, until somebody writes another one; 1,024 of them are remembered."""
+    """Logs each invalid value once per revision of its key. It tracks up to 1,024 keys."""
 
     def __init__(self) -> None:
-        self._told: BoundedDict[bytes, int] = BoundedDict(_REMEMBERED)
+        self._logged: BoundedDict[bytes, int] = BoundedDict(_REMEMBERED)
 
     def tell(self, pair: KeyValue, what: str, reason: str) -> None:
-        """Say that the value at a key is no ``what``."""
-        known = self._told.get(pair.key)
-        self._told[pair.key] = pair.mod_revision
+        """Log that a key's value is not a valid ``what``."""
+        known = self._logged.get(pair.key)
+        self._logged[pair.key] = pair.mod_revision
         if known != pair.mod_revision:
-            text = "etcd holds at %s what is no %s, and it is left out: %s. Delete the key, or see who writes there"
+            text = "ignoring etcd key %s, which is not a valid %s: %s. Delete the key, or find out what writes it"
             _log.warning(text, shown(pair.key), what, shown(reason))
 
     def __repr__(self) -> str:
-        return f"<Complaints of {len(self._told)} values>"
+        return f"<InvalidValueLog of {len(self._logged)} values>"

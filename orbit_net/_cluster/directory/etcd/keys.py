@@ -1,8 +1,8 @@
-"""Names and values in etcd, and the transactions on them. Pure.
+"""The directory's key layout in etcd, and the transactions on it. No I/O.
 
-<prefix>/<namespace>/nodes/<key>              a NodeInfoProto; lives as long as the node's lease
-<prefix>/<namespace>/actors/<type>/<kind><key>  the owner's id as text; lives as long as the owner's lease
-<prefix>/<namespace>/fence                    the offset of fencing tokens, in decimal
+<prefix>/<namespace>/nodes/<key>                a NodeInfoProto, under the node's lease
+<prefix>/<namespace>/actors/<type>/<kind><key>  the owner's ID as text, under the owner's lease
+<prefix>/<namespace>/fence                      the offset of fencing tokens, in decimal
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 _LONGEST_OWNER: Final = 4_096
-"""Bytes of the name of a node."""
+"""Maximum size of an owner's node ID in bytes."""
 _ADDS_OFFSET: Final = b"\xc0\x3e\x01"
 """Ends the record of a node that adds the offset to its fencing tokens: field 1000, which older nodes skip."""
 _EQUAL: Final = CompareCompareResult.EQUAL
@@ -49,7 +49,7 @@ _EQUAL: Final = CompareCompareResult.EQUAL
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A registered node: what it says of itself, its lease, and the revision of its last word."""
+    """A registered node: its description, its lease, and the revision of its last update."""
 
     info: NodeInfo
     lease: int
@@ -69,7 +69,7 @@ class Keys:
 
     def node(self, node_id: NodeId) -> bytes:
         """Return the key of a node."""
-        # A slash in a name would be a step in the path, and one node's key the beginning of another's.
+        # Escape slashes, so that one node's key cannot be a path prefix of another's.
         return self.nodes + quote(node_id.key, safe="", errors="surrogatepass").encode()
 
     def node_id(self, key: bytes) -> NodeId | None:
@@ -93,7 +93,7 @@ class Keys:
         try:
             found = kind(unquote(text[1:], errors="surrogatepass"))
             return AddressableReference(unquote(name, errors="surrogatepass"), found)
-        # Anybody may write under the prefix: what is no actor's key must not end the watch of all the others.
+        # Any client can write under the prefix, and an invalid key must not end the watch.
         except (OrbitError, ValueError):
             return None
 
@@ -107,7 +107,7 @@ _KINDS: Final[dict[str, Callable[[str], Key]]] = {
 
 
 def _key_text(key: Key) -> str:
-    # With its kind: the text ``7`` and the number 7 are two actors.
+    # Include the key's type: the string "7" and the integer 7 are different actors.
     match key:
         case StringKey(value):
             return "s" + quote(value, safe="", errors="surrogatepass")
@@ -120,12 +120,12 @@ def _key_text(key: Key) -> str:
 
 
 def read_member(pair: KeyValue) -> Member:
-    """Return the node that is registered; raises :class:`DecodeError` for a value that is none."""
+    """Decode a node's registration. Raises :class:`DecodeError` if it is invalid."""
     return Member(decode_node(pair.value), pair.lease, pair.mod_revision, pair.value.endswith(_ADDS_OFFSET))
 
 
 def decode_owner(value: bytes) -> NodeId | None:
-    """Return the owner that an actor's value names, or None for a value that names nobody."""
+    """Decode an actor's owner, or return None if the value is invalid."""
     if len(value) > _LONGEST_OWNER:
         return None
     try:
@@ -135,9 +135,9 @@ def decode_owner(value: bytes) -> NodeId | None:
 
 
 def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnRequest:
-    """Write a node under ``lease`` if its key has the lease ``held`` (0: is not there); else return the key."""
+    """Build a transaction that registers a node if its key has the lease ``held`` (0: absent), or else reads it."""
     compare = Compare(result=_EQUAL, target=CompareCompareTarget.LEASE, key=key, lease=held)
-    # A key that was written without a lease has lease 0 as well, and is somebody's all the same.
+    # A key without a lease also has lease 0, so test for absence by its create revision.
     if not held:
         compare = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=key, create_revision=0)
     put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info) + _ADDS_OFFSET, lease=lease))
@@ -145,9 +145,9 @@ def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnReq
 
 
 def place(actor: bytes, node: bytes, member: Member) -> TxnRequest:
-    """Give an actor that nobody owns to a node that has not changed since; else return the actor's key and the node's.
+    """Build a transaction that assigns an unowned actor to an unchanged node, or else reads both keys.
 
-    Exactly one of any number of such transactions can succeed: each compares that the key is not there.
+    Only one of any number of concurrent placements can succeed.
     """
     free = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=actor, create_revision=0)
     there = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=node, mod_revision=member.revision)
@@ -166,7 +166,7 @@ def read_claim(actor: bytes, fence: bytes, *, offset: int | None = None, revisio
 
 
 def release(actor: bytes, revision: int) -> TxnRequest:
-    """Free an actor, unless its key has changed since ``revision``."""
+    """Build a transaction that deletes an actor's key, unless it has changed since ``revision``."""
     mine = Compare(result=_EQUAL, target=CompareCompareTarget.MOD, key=actor, mod_revision=revision)
     return TxnRequest(compare=[mine], success=[RequestOp(request_delete_range=DeleteRangeRequest(key=actor))])
 

@@ -1,4 +1,4 @@
-"""This node's own place among the members: a key under a lease that is kept alive."""
+"""This node's registration in etcd: a key under a lease that is kept alive."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _log: Final = logging.getLogger("orbit_net.directory")
 
 
 _NOTICED: Final = 1.0
-"""Seconds: a time service that only corrects a clock moves it by far less between two looks."""
+"""The smallest wall clock jump to report, in seconds. Gradual NTP correction is far smaller."""
 
 
 class WallClock:
-    """Compares the time of day with a clock that nobody sets."""
+    """Detects jumps of the wall clock relative to a monotonic clock."""
 
     __slots__ = ("_ahead",)
 
@@ -38,25 +38,27 @@ class WallClock:
         self._ahead = wall - steady
 
     def step(self, wall: float, steady: float) -> float:
-        """Return by how many seconds the time of day was set since the last look; 0 where it only went on."""
+        """Return the wall clock's jump in seconds since the last call, or 0 if there was none."""
         before, self._ahead = self._ahead, wall - steady
         step = self._ahead - before
         return step if abs(step) >= _NOTICED else 0.0
 
 
 _MARGIN: Final = 0.1
-"""Share of a lease that is not counted on: clocks go differently, and the last method has to come to its end."""
+"""The fraction of a lease kept as a safety margin, for clock drift and for running methods to finish."""
 
-_STILL: Final = "this process stood still for too long"
-"""What has happened when a lease is over and no renewal has failed."""
+_PAUSED: Final = "this process was paused for too long"
+"""The reason for a lease that expired although no renewal failed."""
 
 _CLAIMANTS: Final = 5
-"""Tries to take the node's key from whoever has it, where several processes want it at once."""
+"""Attempts to take over the node's key when several processes compete for it."""
 
 
 class Membership:
-    """Registers ``node`` at ``key`` and keeps it there; ``written`` is told of each word that etcd took, ``changed`` of
-    STOPPED when the lease was lost and of the node's status when it is back.
+    """Registers ``node`` at ``key`` and keeps its lease alive.
+
+    ``written`` is called after each successful write of the registration. ``changed`` is called with STOPPED when the
+    lease is lost, and with the node's status when it has registered again.
     """
 
     def __init__(
@@ -70,9 +72,9 @@ class Membership:
         self.node = node
         self.incarnation: Incarnation | None = None
         self.leaving = False
-        self._announced: NodeStatus | None = None  # the last status that etcd took
-        self._old: set[int] = set()  # leases of ours that etcd may still have, and that are not to be used
-        self._outdone = False
+        self._announced: NodeStatus | None = None  # the last status written to etcd
+        self._old: set[int] = set()  # abandoned leases of this node that etcd may still have
+        self._superseded = False
         self._trouble = ""
         self._renewed = datetime.min.replace(tzinfo=UTC)
         self._client = client
@@ -84,32 +86,31 @@ class Membership:
 
     @property
     def node_lease(self) -> NodeLease | None:
-        """The lease by the clock of people, from before it was asked for; what is done goes by that of the loop."""
+        """The lease in wall clock time, for display. Decisions use the event loop's monotonic clock."""
         if self.incarnation is None:
             return None
         length = timedelta(seconds=self._seconds)
         return NodeLease(self.node.id, self._renewed + length, self._renewed + length / 3)
 
-    # --- coming ----------------------------------------------------------------------------------
+    # --- registering -----------------------------------------------------------------------------
 
     async def register(self, *, take_over: bool) -> None:
-        """Write the node under a new lease; the earlier ones of this object are revoked before.
+        """Register the node under a new lease, after revoking this object's earlier leases.
 
-        With ``take_over``, whoever has the key loses it, and the lease with it: an earlier life of the same node.
-        Raises :class:`LeaseExpired` when somebody else holds the key.
+        With ``take_over``, an earlier incarnation of the node loses the key and its lease. Otherwise
+        :class:`LeaseExpired` is raised if another process holds the key.
         """
         await self._revoke_old()
         asked, day = anyio.current_time(), datetime.now(UTC)
         lease = await self._client.grant(self._seconds)
-        self._old.add(lease)  # until it is known that the node stands under it
+        self._old.add(lease)  # until the registration is confirmed
         held = 0
         for _ in range(_CLAIMANTS):
             node = self.node
             answer = await self._client.transact(write_member(self._key, node, lease, held=held))
             found = None if answer.succeeded else first_pair(answer.responses[0].response_range)
             holder = 0 if found is None else found.lease
-            # The second: the first try was carried out, its answer was lost with the endpoint, and the next one was
-            # asked.
+            # If the key already has this lease, an earlier attempt succeeded and only its response was lost.
             if answer.succeeded or holder == lease:
                 self._old.discard(lease)
                 self.incarnation, self._renewed = Incarnation(lease, self._safe(asked)), day
@@ -124,17 +125,17 @@ class Membership:
         raise LeaseExpired(f"the node {self.node.id} is registered by another process")
 
     def _safe(self, asked: float) -> float:
-        """Return until when a lease is safe that was asked for then: etcd counts from later than that."""
+        """Return the safe expiry of a lease requested at ``asked``. etcd starts counting later than that."""
         return asked + self._seconds * (1 - _MARGIN)
 
     async def _free(self, held: int) -> None:
-        """Revoke the lease that this life has taken over, so that nobody waits for the actors of the one before."""
+        """Revoke the previous incarnation's lease, so that its actors are released immediately."""
         if held:
             self._old.add(held)
             try:
                 await self._revoke_old()
             except OrbitError as error:
-                text = "the actors of an earlier life of %s are not free yet: %s"
+                text = "failed to release the actors of the previous incarnation of %s: %s"
                 _log.log(self._client.away.level(anyio.current_time()), text, self.node.id, error)
 
     async def _revoke_old(self) -> None:
@@ -142,63 +143,62 @@ class Membership:
             await self._client.revoke(lease)
             self._old.discard(lease)
 
-    # --- staying ---------------------------------------------------------------------------------
+    # --- keepalive -------------------------------------------------------------------------------
 
     async def stay(self) -> None:
-        """Keep the lease alive; when it is lost, say so, and register again. Returns when the node has stopped."""
+        """Keep the lease alive, and register again whenever it is lost. Returns when the node has stopped."""
         while not self.leaving and self.node.status is not NodeStatus.STOPPED:
             if self.incarnation is None:
-                await self._come_back()
+                await self._register_again()
                 continue
-            self._trouble = _STILL
+            self._trouble = _PAUSED
             with anyio.CancelScope(deadline=self.incarnation.until) as self._renewing:
                 await self._renew(self.incarnation)
             self.lost(self._trouble)
-        if self.incarnation is not None:  # it came back while it was told to go
+        if self.incarnation is not None:  # it registered again while it was being stopped
             await self.leave()
 
     async def _renew(self, incarnation: Incarnation) -> None:
-        """Prolong the lease again and again; return when etcd says that there is none any more."""
-        # A third at the most, so that a silent endpoint leaves time to ask another before the lease is over.
+        """Renew the lease periodically, and return when etcd reports that it has expired."""
+        # Renew at a third of the TTL, which leaves time to fail over from an unresponsive endpoint.
         third = pause = self._seconds / 3
         clock = WallClock(time.time(), anyio.current_time())
         while True:
             await anyio.sleep(pause)
             asked, day = anyio.current_time(), datetime.now(UTC)
-            self._mind(clock.step(time.time(), asked))
+            self._warn_of_clock_jump(clock.step(time.time(), asked))
             try:
                 await self._client.keep_alive(incarnation.lease, timeout=third)
                 incarnation.prolong(self._safe(asked))
                 self._renewing.deadline, self._renewed = incarnation.until, day
-                self._trouble, pause = _STILL, third
-                with anyio.move_on_after(third):  # what was cut off when it was to be told
+                self._trouble, pause = _PAUSED, third
+                with anyio.move_on_after(third):  # retry a status update or revocation that failed earlier
                     await self._write_status()
                     await self._revoke_old()
             except LeaseExpired as error:
                 self._trouble = str(error)
                 return
             except OrbitError as error:
-                text = "the lease of %s was not prolonged, and it is tried again: %s"
+                text = "failed to renew the lease of %s, retrying: %s"
                 _log.log(self._client.away.level(anyio.current_time()), text, self.node.id, error)
                 self._trouble, pause = str(error), self._client.settings.pause
 
-    def _mind(self, step: float) -> None:
+    def _warn_of_clock_jump(self, step: float) -> None:
         if step:
             _log.warning(
-                "the clock of the machine of %s was set by %+.0f s, or the machine has slept. No lease goes by that "
-                "clock, but none ages while a machine sleeps: have the stores of actors compare current_invocation()."
-                "fence, and see to the time service",
+                "the wall clock on %s jumped by %+.0f s, or the machine was suspended. Leases do not use that clock, "
+                "but do not age during a suspend: make actor stores check current_invocation().fence, and check NTP",
                 self.node.id,
                 step,
             )
 
     def lost(self, reason: str) -> None:
-        """Take notice that the lease is gone; no effect where it is known or meant."""
+        """Handle the loss of the lease. Does nothing if it is already known or the node is leaving."""
         if self.leaving or self.incarnation is None:
             return
         _log.warning(
-            "the node %s has lost its lease: %s. Its actors end here and go on elsewhere, and it registers again by "
-            "itself; see to the way to the directory, or to what holds this process up",
+            "the node %s lost its lease: %s. Its actors are deactivated here and move elsewhere, and it will register "
+            "again; check the connection to the directory, and whether this process is being paused",
             self.node.id,
             reason,
         )
@@ -206,41 +206,38 @@ class Membership:
         self._changed(NodeStatus.STOPPED)
 
     def _end(self) -> None:
-        """End the incarnation, before anybody can revoke its lease."""
+        """End the incarnation. This must precede the revocation of its lease."""
         if self.incarnation is not None:
             self.incarnation.end()
             self._old.add(self.incarnation.lease)
             self.incarnation = None
             self._renewing.cancel()
 
-    async def _come_back(self) -> None:
-        # etcd was away for longer than the lease and is back, with the lease: it has given all leases their time anew.
-        # Others would place actors here under it, which this node must not run. So it is revoked before anything else.
+    async def _register_again(self) -> None:
+        # After an outage, etcd restarts all leases with their full TTL. Other nodes could then place actors here under
+        # the old lease, which this node must not use, so it is revoked first.
         #
-        # But only leases that this process was granted. While it was cut off, somebody may have taken it for dead and
-        # started the node anew: that process has taken the key over (take_over), and stands there under a lease of its
-        # own. To revoke that one would end the actors of the living for the sake of the one that was given up.
+        # Only this process's own leases are revoked. Meanwhile a replacement process may have taken over the key, and
+        # revoking its lease would stop its actors.
         try:
             await self.register(take_over=False)
         except LeaseExpired as error:
-            if not self._outdone:
-                self._outdone = True
-                _log.warning("%s; this one runs no actors until that one has gone: stop one of the two", error)
+            if not self._superseded:
+                self._superseded = True
+                _log.warning("%s; this process hosts no actors until the other one exits: stop one of the two", error)
             await anyio.sleep(self._seconds / 3)
         except OrbitError as error:
-            text = "the node %s is not registered, and it is tried again: %s"
+            text = "failed to register the node %s, retrying: %s"
             _log.log(self._client.away.level(anyio.current_time()), text, self.node.id, error)
             await anyio.sleep(self._client.settings.pause)
         else:
-            self._outdone = False
+            self._superseded = False
             self._changed(self.node.status)
 
-    # --- changing and going ----------------------------------------------------------------------
+    # --- updating and leaving --------------------------------------------------------------------
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Write a new status; STOPPED revokes the lease. After an error or a cancellation it is told with the next
-        keepalive, or by asking again.
-        """
+        """Write a new status; STOPPED revokes the lease. A failed write is retried at the next keepalive."""
         self.node = replace(self.node, status=status)
         if status is NodeStatus.STOPPED:
             await self.leave()
@@ -248,7 +245,7 @@ class Membership:
             await self._write_status()
 
     async def set_capabilities(self, capabilities: NodeCapabilities) -> None:
-        """Write what the node offers from now on; after an error it is told as a status is."""
+        """Write new capabilities. A failed write is retried at the next keepalive."""
         self.node = replace(self.node, capabilities=capabilities)
         self._announced = None
         await self._write_status()
@@ -265,9 +262,9 @@ class Membership:
             self._written(Member(node, lease, revision_of(answer)))
 
     async def leave(self) -> None:
-        """Revoke the lease, which frees everything that stands under it. After a cancellation it can be asked again."""
+        """Revoke the lease, which releases the node's key and actors. It may be called again after a cancellation."""
         self._end()
         try:
             await self._revoke_old()
         except OrbitError as error:
-            _log.warning("the lease was not revoked and will run out: %s", error)
+            _log.warning("failed to revoke the node's lease, which will expire by itself: %s", error)

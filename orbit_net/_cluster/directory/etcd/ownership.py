@@ -1,4 +1,4 @@
-"""Which node owns which actor: what etcd says of it, what is remembered, and what this node has claimed for itself."""
+"""Actor ownership in etcd: placement, the owner cache, and this node's claims with their fencing tokens."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 
 
 _PLACEMENTS: Final = 20
-"""Tries to place an actor while nodes come and go."""
+"""Attempts to place an actor while the membership keeps changing."""
 
 
 class Ownership:
-    """Places actors on ``members``, and remembers at most ``most`` owners; ``sync`` reads the members anew.
+    """Places actors on ``members`` and caches up to ``max_cached`` owners. ``sync`` reloads the members.
 
-    An actor's key in etcd stands under the lease of its owner: so it names the incarnation that the actor was given to,
-    and under no other one does a node run it.
+    An actor's key is attached to its owner's lease, so it identifies one incarnation of that node, and only that one
+    may run the actor.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Ownership:
         complaints: InvalidValueLog,
         *,
         placement: Placement | None,
-        most: int,
+        max_cached: int,
     ) -> None:
         self._client = client
         self._keys = keys
@@ -58,18 +58,18 @@ class Ownership:
         self._sync = sync
         self._complaints = complaints
         self._placement = placement
-        self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(most)
+        self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(max_cached)
         self._claims: dict[AddressableReference, int] = {}
-        self._releases: dict[AddressableReference, int] = {}  # those of which it is not known that they have happened
+        self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
         self._level = 0  # the highest level of fencing tokens that was read
 
     def __len__(self) -> int:
         return len(self._owners)
 
-    # --- what is remembered ----------------------------------------------------------------------
+    # --- owner cache -----------------------------------------------------------------------------
 
     def cached(self, reference: AddressableReference) -> NodeId | None:
-        """Return the owner if it is known and lives still: under the same lease."""
+        """Return the cached owner if it is still registered under the same lease."""
         found = self._owners.get(reference)
         if found is None:
             return None
@@ -78,15 +78,15 @@ class Ownership:
         return owner if member is not None and member.lease == lease else None
 
     def forget(self, reference: AddressableReference) -> None:
-        """Ask etcd at the next question for this actor."""
+        """Evict an actor from the owner cache."""
         self._owners.pop(reference, None)
 
     def clear(self) -> None:
-        """Remember no owner."""
+        """Clear the owner cache."""
         self._owners.clear()
 
     def see(self, event: Event, pair: KeyValue) -> None:
-        """Take notice of a change of an actor's key."""
+        """Update the owner cache from a watch event."""
         reference = self._keys.reference(pair.key)
         if reference is None or reference not in self._owners:
             return
@@ -99,8 +99,8 @@ class Ownership:
     # --- placing ---------------------------------------------------------------------------------
 
     async def resolve(self, reference: AddressableReference, without: Collection[NodeId] = ()) -> NodeId:
-        """Return the owner of an actor, which is given to a node first if nobody has it, and to none of ``without``."""
-        # The nodes may change under a placement: then it is tried with those of now.
+        """Return an actor's owner. An unowned actor is first placed on a node that is not in ``without``."""
+        # Retry if the membership changes during a placement.
         for _ in range(_PLACEMENTS):
             owner = self.cached(reference)
             if owner is not None:
@@ -110,21 +110,21 @@ class Ownership:
             if found is not None:
                 self._owners[reference] = found
                 return found[0]
-        raise self._nowhere(reference, f"{reference} found no place: the nodes that host it come and go")
+        raise self._nowhere(reference, f"failed to place {reference}: the nodes that host its type keep changing")
 
     def _hosts(self, reference: AddressableReference, without: Collection[NodeId]) -> list[NodeId]:
         infos = [member.info for member in self._members]
         return [info.id for info in infos if info.id not in without and can_host(info, reference, self._placement)]
 
     async def _place(self, reference: AddressableReference, without: Collection[NodeId]) -> tuple[NodeId, int] | None:
-        """Return the owner with its lease, perhaps a new one; None when the nodes have changed under the placement."""
+        """Return the owner and its lease, placing the actor if needed. Returns None if the membership has changed."""
         actor, members = self._keys.actor(reference), self._members
         owner = choose(reference, self._hosts(reference, without))
         member = None if owner is None else members.get(owner)
         if member is None:
             found = self._owner_in(first_pair(await self._client.range(actor)), reference)
             if found is None:
-                await self._sync()  # a node may have joined that the watch has not told of yet
+                await self._sync()  # a node may have joined before its watch event has arrived
                 if not self._hosts(reference, without):
                     raise self._nowhere(reference, f"no active node hosts the type of {reference}")
             return found
@@ -139,10 +139,9 @@ class Ownership:
                     return found
             if error.status is not Status.NOT_FOUND:
                 raise
-            members.gone(member)  # its lease has run out, and the watch will say so
+            members.gone(member)  # its lease has expired; the watch event will follow
             return None
-        # Compare and swap: that nobody owns the actor, and that the node's key is as it was chosen by. Of two nodes
-        # that place the actor at once, one succeeds, and the other is told who it was.
+        # Compare-and-swap: if two nodes place the actor concurrently, one succeeds and the other reads the winner.
         if answer.succeeded:
             return member.info.id, member.lease
         there, changed = (first_pair(response.response_range) for response in answer.responses)
@@ -157,27 +156,26 @@ class Ownership:
             return None
         owner = decode_owner(pair.value)
         if owner is None:
-            self._complaints.tell(pair, "owner of an actor", "it names no node")
-            raise self._nowhere(reference, f"etcd does not say who has {reference}, but that somebody does")
+            self._complaints.tell(pair, "actor owner", "not a node ID")
+            raise self._nowhere(reference, f"the owner of {reference} in etcd is not a valid node ID")
         return owner, pair.lease
 
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
         error = AddressableNotFound(reason)
-        # After an outage of etcd the nodes register one after the other, and the first question may come before the
-        # first of them. Of a type that nobody has ever hosted, waiting makes no actor.
+        # After an etcd outage, a lookup can precede the nodes' registration. That is retryable only for a type that has
+        # been hosted before.
         error.retryable = reference.addressable_type in self._members.types
         return error
 
-    # --- this node's own -------------------------------------------------------------------------
+    # --- this node's claims ----------------------------------------------------------------------
 
     async def claim(self, reference: AddressableReference, incarnation: Incarnation) -> ActorClaim | None:
-        """Return the claim of this node on an actor that was given to it in this incarnation; None for any other.
+        """Return this node's claim on an actor, or None unless it is assigned to this incarnation.
 
-        To be asked while the actor does not run here.
+        Call this only while the actor is not active here.
         """
-        # A release whose answer was lost may still be under way in etcd. Were the actor to run by the same claim again,
-        # it would free the key under it, and another node would run it too. Once it is released for certain, the key
-        # can only be a new one.
+        # A release whose response was lost may still be applied. It would then free the key of a running actor and
+        # allow a second activation. So complete the release first; any key after that is a new one.
         if reference in self._releases:
             await self.release(reference, incarnation)
         pair, offset = await self._read_claim(self._keys.actor(reference))
@@ -221,7 +219,7 @@ class Ownership:
         return still_held and (pair is None or pair.mod_revision != revision)
 
     async def release(self, reference: AddressableReference, incarnation: Incarnation) -> None:
-        """Free an actor that this node owns."""
+        """Release an actor that this node owns."""
         self._owners.pop(reference, None)
         if reference not in self._claims and await self.claim(reference, incarnation) is None:
             return
@@ -232,7 +230,7 @@ class Ownership:
                 del known[reference]
 
     def renounce(self) -> None:
-        """Forget all claims: the incarnation that they belong to has ended."""
+        """Drop all claims, because their incarnation has ended."""
         self._claims.clear()
         self._releases.clear()
 

@@ -1,4 +1,6 @@
-"""The directory in etcd: members under leases, actors placed by compare-and-swap, a cache that watches keep true."""
+"""The etcd directory: nodes register under leases, actors are placed by compare-and-swap, and a watch updates the
+cache.
+"""
 
 from __future__ import annotations
 
@@ -43,20 +45,23 @@ _log = logging.getLogger("orbit_net.directory")
 
 @set_module("orbit_net.directory")
 class EtcdNodeResolver(Openable):
-    """Nodes and owners of actors in etcd, shared by every node of ``namespace``.
+    """A cluster directory in etcd, shared by all nodes of a namespace. Use it with ``async with``.
 
-    With ``node`` given, entering registers it under a lease that is kept alive; without it, :meth:`join` does, or the
-    resolver only asks. Leaving revokes the lease, which frees its actors. A node that dies is gone when its lease runs
-    out; one that is started again takes over from its life before at once. When *this* node loses its lease, because
-    etcd could not be reached for so long, subscribers are told that it is STOPPED, and ACTIVE when it is registered
-    again under another one: nothing that was claimed under the first is run any more. Entering raises
-    :class:`OrbitTimeout` when etcd does not answer.
+    Entering registers ``node`` under a lease that is kept alive, and exiting revokes the lease, which releases its
+    actors. A crashed node is removed when its lease expires; a restarted one replaces its previous incarnation
+    immediately. If this node loses its lease, subscribers see it as STOPPED, then as ACTIVE under a new lease, and its
+    earlier claims are void. While etcd is unreachable, cached lookups succeed and others raise :class:`OrbitTimeout`.
 
-    Its coroutines raise :class:`ConfigurationError` at once before it is entered and after it was left.
-
-    ``placement`` says which nodes may have an actor, the same on all of them (:func:`~orbit_net.directory.by_tags`).
-
-    While etcd is away, what is cached goes on being answered and the rest raises :class:`OrbitTimeout`.
+    Args:
+        endpoints: The targets of the etcd members.
+        node: The node to register. Without it, call :meth:`join` later or use the directory only for lookups.
+        namespace: The cluster's namespace.
+        placement: Restricts which nodes may host an actor. It must be the same on all nodes.
+        user: The etcd user name.
+        password: That user's password.
+        tls: TLS settings for etcd.
+        settings: The key prefix, lease TTL and timeouts.
+        connector: Opens a byte stream to an endpoint, instead of a socket.
     """
 
     def __init__(
@@ -88,7 +93,7 @@ class EtcdNodeResolver(Openable):
             self._sync,
             complaints,
             placement=placement,
-            most=self.settings.max_cached,
+            max_cached=self.settings.max_cached,
         )
         self._subscribers = Subscribers()
         self._tasks = TaskOwner("a resolver")
@@ -96,12 +101,12 @@ class EtcdNodeResolver(Openable):
         self._joining = node
         self._own: NodeId | None = None
         self.syncs = 0
-        """How often the members were read anew, because the watch had ended."""
+        """How many times the member list has been loaded: once, and again after each end of the watch."""
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Read the nodes, join if there is one to register, and follow the changes. Raises :class:`OrbitTimeout`."""
+        """Load the members, register the node if there is one, and start watching. Raises :class:`OrbitTimeout`."""
         self._tasks.check_new()
         with opening("a resolver"):
             await self._client.open()
@@ -118,10 +123,10 @@ class EtcdNodeResolver(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Leave: the node is no member any more, and its actors are free."""
+        """Deregister the node, which releases its actors, and close the connections."""
         try:
             await self._tasks.close(self._leave)
-        finally:  # who is cancelled meanwhile is told so
+        finally:  # also if the caller is cancelled
             await self._client.aclose()
 
     async def _leave(self) -> None:
@@ -137,41 +142,41 @@ class EtcdNodeResolver(Openable):
     # --- membership ------------------------------------------------------------------------------
 
     async def join(self, node: NodeInfo) -> None:
-        """Register a node under a lease, once its server listens; a resolver registers one node.
+        """Register a node under a lease, once its server is listening. A resolver can register only one node.
 
-        Raises :class:`ConfigurationError` for a second one or another namespace, :class:`OrbitTimeout` when etcd does
-        not answer; the node is not registered then.
+        Raises :class:`ConfigurationError` for a second node or another namespace, and :class:`OrbitTimeout` if etcd is
+        unreachable.
         """
         _check_node(node, self._namespace)
         if self._membership is not None:
-            raise ConfigurationError(f"the node {self._membership.node.id} is registered by this resolver already")
+            raise ConfigurationError(f"this resolver has already registered the node {self._membership.node.id}")
         self._check()
         key = self._keys.node(node.id)
         membership = Membership(self._client, key, node, self._members.note, self._changed)
-        self._own = node.id  # the watch may tell of it before etcd's answer is here
+        self._own = node.id  # the watch event may arrive before the response
         try:
             await membership.register(take_over=True)
         except BaseException:
             self._own = None
             raise
         self._membership = membership
-        with detached():  # membership outlives the call that begins it
+        with detached():  # the membership outlives the call that starts it
             self._tasks.start_soon(membership.stay)
 
     @property
     def node(self) -> NodeInfo | None:
-        """This node as it is registered, or None for a resolver that only asks."""
+        """The registered node, or None if this resolver only does lookups."""
         return None if self._membership is None else self._membership.node
 
     @property
     def lease(self) -> int | None:
-        """The lease that this node is registered under; None while it is not."""
+        """The ID of this node's lease, or None while it is not registered."""
         incarnation = None if self._membership is None else self._membership.incarnation
         return None if incarnation is None else incarnation.lease
 
     @property
     def node_lease(self) -> NodeLease | None:
-        """Until when this node is a member for certain, as of its last keepalive; None while it is not registered."""
+        """This node's membership lease as of its last keepalive, or None while it is not registered."""
         return None if self._membership is None else self._membership.node_lease
 
     def _changed(self, status: NodeStatus) -> None:
@@ -182,16 +187,16 @@ class EtcdNodeResolver(Openable):
         self._subscribers.notify(self.node.id, status)
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Say that this node drains (it gets no new actors), or has stopped (its lease is revoked).
+        """Publish this node's status: DRAINING stops new placements on it, and STOPPED revokes its lease.
 
-        Raises :class:`OrbitTimeout` when etcd did not hear of it.
+        Raises :class:`OrbitTimeout` if etcd is unreachable.
         """
         self._check()
         if self._membership is not None:
             await self._membership.set_status(status)
 
     async def set_capabilities(self, capabilities: NodeCapabilities) -> None:
-        """Say what this node offers from now on: further types of actors. Raises as :meth:`set_status` does."""
+        """Publish new capabilities of this node, such as further actor types. Raises like :meth:`set_status`."""
         self._check()
         if self._membership is not None:
             await self._membership.set_capabilities(capabilities)
@@ -199,7 +204,7 @@ class EtcdNodeResolver(Openable):
     # --- the watch -------------------------------------------------------------------------------
 
     async def _sync(self) -> int:
-        """Read all members anew and forget the owners; return the revision that this is true at."""
+        """Reload all members, clear the owner cache, and return the revision of the read."""
         earlier = list(self._members)
         answer = await self._client.range(self._keys.nodes, end_of(self._keys.nodes))
         self.syncs += 1
@@ -209,14 +214,14 @@ class EtcdNodeResolver(Openable):
         return revision
 
     async def _follow(self, revision: int) -> None:
-        """Watch for ever; each time the watch ends, read anew, for what was missed is not told again."""
+        """Watch for changes. Whenever the watch ends, reload, since missed events are not replayed."""
         while True:
             # From the revision that was read, not the next: newer versions of etcd report no progress before a watch
             # has reached its first revision. Seeing the last change again does no harm.
             reason = await self._client.watch(
                 self._keys.root, revision, self._see, silence=max(2.0, self.settings.lease)
             )
-            _log.debug("the watch has ended: %s", reason)
+            _log.debug("the etcd watch ended: %s", reason)
             while True:
                 await anyio.sleep(self.settings.pause)
                 try:
@@ -225,11 +230,11 @@ class EtcdNodeResolver(Openable):
                         self._membership.lost("the directory lacks its claims, as after a restore from a backup")
                     break
                 except OrbitError as error:
-                    text = "changes in the directory are not heard of, and etcd is asked again: %s"
+                    text = "etcd watch ended and resync failed, retrying: %s"
                     _log.log(self._client.away.level(anyio.current_time()), text, error)
 
-    def _see(self, news: WatchResponse) -> None:
-        for event in news.events:
+    def _see(self, response: WatchResponse) -> None:
+        for event in response.events:
             pair = event.kv
             if pair is None:
                 continue
@@ -245,23 +250,23 @@ class EtcdNodeResolver(Openable):
         membership = self._membership
         if member.info.id != self._own:
             self._subscribers.notify(member.info.id, status)
-        # What this node says is told when it is said. What it did not say, another process of its name does.
+        # This node's own changes are published directly. Any other change under its name comes from another process.
         elif membership is None:
             return
         elif status is NodeStatus.STOPPED:
-            membership.lost("etcd has its key no more, or another process has registered under its name")
+            membership.lost("its key was deleted from etcd, or another process registered under its name")
         elif member.lease != self.lease:
             self._members.drop(member.info.id)
 
-    # --- questions -------------------------------------------------------------------------------
+    # --- lookups ---------------------------------------------------------------------------------
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """The registered nodes, as far as it is known here."""
+        """The registered nodes, from the local cache."""
         return tuple(member.info for member in self._members)
 
     def knows(self, node_id: NodeId) -> bool:
-        """Whether a node is registered, as far as it is known here."""
+        """Return whether a node is registered, according to the local cache."""
         return self._members.get(node_id) is not None
 
     async def resolve_node(self, node_id: NodeId) -> str:
@@ -276,17 +281,17 @@ class EtcdNodeResolver(Openable):
         return member.info.target
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        """Return the owner of an actor; one that nobody owns is given to an active node that hosts its type.
+        """Return an actor's owner. An unowned actor is placed on an active node that hosts its type.
 
-        Of any number of nodes that do this at once, exactly one places the actor. Raises :class:`AddressableNotFound`
-        when no active node hosts the type, :class:`OrbitTimeout` when etcd does not answer.
+        Of concurrent placements, exactly one succeeds. Raises :class:`AddressableNotFound` if no active node hosts the
+        type, and :class:`OrbitTimeout` if etcd is unreachable.
         """
         return await self.resolve_elsewhere(reference, ())
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the owner of an actor that these nodes do not take, as :meth:`resolve_addressable` does.
+        """Like :meth:`resolve_addressable`, but never place the actor on a node in ``without``.
 
-        What this node owns it lets go of, if it is among them.
+        If this node is in ``without``, it releases the actor first.
         """
         self._check()
         if self.node is not None and self.node.id in without:
@@ -294,62 +299,62 @@ class EtcdNodeResolver(Openable):
         return await self._ownership.resolve(reference, without)
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor that was given to it under its present lease; None for any other.
+        """Return this node's claim on an actor, or None unless the actor is assigned to its current lease.
 
-        Raises :class:`LeaseExpired` while the node has no lease, :class:`OrbitTimeout` when etcd does not answer.
+        Raises :class:`LeaseExpired` if the node has no lease, and :class:`OrbitTimeout` if etcd is unreachable.
         """
         self._check()
         if self._membership is None:
             return None
         incarnation = self._membership.incarnation
         if incarnation is None or incarnation.is_over(anyio.current_time()):
-            raise LeaseExpired(f"the node {self._membership.node.id} has no lease, and runs no actors now")
+            raise LeaseExpired(f"the node {self._membership.node.id} has no lease and cannot host actors")
         return await self._ownership.claim(reference, incarnation)
 
     def has_room(self, active: int) -> bool:
-        """Whether this node may host another actor beside so many, by what it has registered."""
+        """Return whether this node has capacity for another actor in addition to ``active`` ones."""
         return self.node is None or self.node.capabilities.has_room(active)
 
     def lease_of(self, reference: AddressableReference) -> AddressableLease | None:
-        """Return the right of this node to host an actor; None where another node owns it, or this one has no lease."""
+        """Return this node's lease on an actor, or None if another node owns it or this one has no lease."""
         lease = self.node_lease
         if lease is None or self.cached_owner(reference) != lease.node_id:
             return None
         return AddressableLease(reference, lease.node_id, lease.expires_at, lease.renew_at)
 
     def incarnation_of(self, node_id: NodeId) -> int:
-        """Return the lease that a node is registered under, as far as it is known here; 0 where it is not."""
+        """Return a node's lease ID from the local cache, or 0 if it is not registered."""
         member = self._members.get(node_id)
         return 0 if member is None else member.lease
 
     def cached_owner(self, reference: AddressableReference) -> NodeId | None:
-        """Return the owner if it is known and still a member."""
+        """Return an actor's cached owner, if that node is still a member."""
         return self._ownership.cached(reference)
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Forget the owner, for it says that it is not."""
+        """Evict an actor from the cache, because its supposed owner has forwarded a message for it."""
         self._ownership.forget(reference)
 
     def forget(self, reference: AddressableReference) -> None:
-        """Ask etcd at the next question for this actor."""
+        """Evict an actor from the cache, so that the next lookup queries etcd."""
         self._ownership.forget(reference)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Free an actor that this node owns."""
+        """Release an actor that this node owns."""
         self._check()
         incarnation = None if self._membership is None else self._membership.incarnation
         if incarnation is not None:
             await self._ownership.release(reference, incarnation)
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """What a node says by other ways is not heard: etcd knows."""
+        """Ignore a status announcement from a node: etcd is authoritative."""
 
     def others(self) -> tuple[NodeId, ...]:
-        """Nobody has to be told: etcd tells them."""
+        """Return no nodes: etcd notifies the others of status changes."""
         return ()
 
     def subscribe(self, change: NodeChange) -> Callable[[], None]:
-        """Have ``change`` called for each node that joins, drains or is gone; return what ends that."""
+        """Call ``change`` whenever a node joins, drains or stops. Returns a function that unsubscribes."""
         return self._subscribers.add(change)
 
     def __repr__(self) -> str:
@@ -361,8 +366,8 @@ def _check_node(node: NodeInfo | None, namespace: str) -> None:
     if node is None:
         return
     if node.id.namespace != namespace:
-        raise ConfigurationError(f"the node {node.id} is not of the namespace {namespace!r}")
+        raise ConfigurationError(f"the node {node.id} is not in the namespace {namespace!r}")
     try:
         decode_node(encode_node(node))
-    except DecodeError as error:  # the other nodes would leave it out
+    except DecodeError as error:  # the other nodes would ignore it
         raise ConfigurationError(f"the node {node.id} cannot be registered: {error}") from error

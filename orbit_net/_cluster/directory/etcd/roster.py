@@ -1,4 +1,4 @@
-"""The registered nodes, as far as they are known here."""
+"""The local cache of the nodes registered in etcd."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 
 class Roster:
-    """Takes what etcd says of its keys, by watches and in answers, and calls ``changed`` with what is news.
+    """Caches the members from watch events and responses, and calls ``changed`` for each status change.
 
-    News come by several ways and may overtake each other; the revisions say which is the younger.
+    Updates can arrive out of order, so their revisions decide which is newer.
     """
 
     def __init__(self, keys: Keys, complaints: InvalidValueLog, changed: Callable[[Member, NodeStatus], None]) -> None:
         self.types: set[str] = set()
-        """The actor types that a member has hosted so far."""
+        """The actor types that any member has hosted so far."""
         self._keys = keys
         self._changed = changed
         self._known: dict[NodeId, Member] = {}
@@ -42,16 +42,16 @@ class Roster:
         return self._known.get(node_id)
 
     def note(self, member: Member) -> None:
-        """Take what is no news, because this node has written it."""
+        """Store this node's own registration without reporting a change."""
         self._known[member.info.id] = member
 
     def drop(self, node_id: NodeId) -> None:
-        """Forget a node of which everybody knows that it has gone."""
+        """Remove a node without reporting a change."""
         self._known.pop(node_id, None)
 
     def read_member(self, pair: KeyValue) -> Member | None:
-        """Return the node at a key; None for what is none, which is left out and told once."""
-        # Anybody may write under the prefix, and the others are to be read all the same.
+        """Decode a node's registration. An invalid one is logged once and gives None."""
+        # Any client can write under the prefix, and one invalid value must not hide the others.
         try:
             member = read_member(pair)
             if member.info.id == self._keys.node_id(pair.key):
@@ -63,7 +63,7 @@ class Roster:
         return None
 
     def see(self, pair: KeyValue, outdated: Member | None = None) -> None:
-        """Take a key with its value, if it is newer than what is known, or if that is the member ``outdated``."""
+        """Apply a registration if it is newer than the cached one, or if the cached one is ``outdated``."""
         member = self.read_member(pair)
         if member is None:
             return
@@ -73,27 +73,27 @@ class Roster:
         self._known[member.info.id] = member
         self.types.update(member.info.capabilities.addressable_types)
         if before is not None and before.lease != member.lease:
-            # The node has gone and is back, perhaps at another address, between two looks.
+            # The node has restarted between two updates, possibly at another address.
             self._changed(before, NodeStatus.STOPPED)
             before = None
         if before is None or before.info.status is not member.info.status:
             self._changed(member, member.info.status)
 
     def miss(self, key: bytes, revision: int) -> None:
-        """Take notice that a key is not there, as of a revision."""
+        """Record that a key is absent as of ``revision``."""
         node_id = self._keys.node_id(key)
         member = None if node_id is None else self._known.get(node_id)
         if member is not None and member.revision <= revision:
             self.gone(member)
 
     def gone(self, member: Member) -> None:
-        """Take notice that a node is not registered any more as it was; no effect if it has changed since."""
+        """Remove a member and report it as STOPPED, unless it has been updated since."""
         if self._known.get(member.info.id) is member:
             del self._known[member.info.id]
             self._changed(member, NodeStatus.STOPPED)
 
     def read(self, pairs: Collection[KeyValue], revision: int, earlier: Collection[Member]) -> None:
-        """Take all keys that there are at a revision.
+        """Replace the cache with a full read at ``revision``.
 
         ``earlier`` are the members that were known before the read was sent. The read replaces them whatever their
         revisions, which are higher than its own if the directory was restored from a backup.

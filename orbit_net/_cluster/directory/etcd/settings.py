@@ -1,4 +1,4 @@
-"""The settings of the etcd directory. Times in seconds, or as timedelta."""
+"""Configuration of the etcd directory."""
 
 from __future__ import annotations
 
@@ -23,12 +23,17 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 @set_module("orbit_net.directory")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdSettings:
-    """How long things may take, and how long a silent node is believed in.
+    """Settings of the etcd directory. Times are seconds or :class:`~datetime.timedelta`.
 
-    ``lease``: a node that says nothing for so long is dead and its actors are free; whole seconds, since etcd counts in
-    them. Ten seconds survive an election of etcd's own, which takes one or two. The node itself trusts nine tenths of
-    it, so that its last method has come to an end before another node may begin. ``timeout`` bounds one question with
-    all its tries, ``try_timeout`` one try at one endpoint. ``max_cached`` owners are remembered.
+    Args:
+        prefix: The key prefix in etcd.
+        lease: The TTL of a node's lease, in whole seconds. After it, a silent node's actors are released. The default
+            outlasts an etcd election. The node itself stops using its lease after nine tenths of it.
+        timeout: Limit for one request, including retries.
+        try_timeout: Limit for one attempt on one endpoint.
+        pause: Delay after all endpoints have failed.
+        max_cached: Maximum actors in the owner cache.
+        channel: Settings of the channels to etcd.
     """
 
     prefix: str = "/orbit"
@@ -50,7 +55,7 @@ class EtcdSettings:
         settle(self, "timeout", "try_timeout", "pause")
         lease = duration("EtcdSettings.lease", self.lease)
         if not lease.is_integer():
-            raise invalid_argument("EtcdSettings.lease", self.lease, "whole seconds, for etcd counts in them")
+            raise invalid_argument("EtcdSettings.lease", self.lease, "a whole number of seconds")
         object.__setattr__(self, "lease", int(lease))
         wholes(self, "max_cached")
         instance("EtcdSettings.channel", self.channel, ChannelSettings, optional=False)

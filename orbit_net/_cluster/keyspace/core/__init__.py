@@ -1,4 +1,4 @@
-"""What the replicated key space is, without I/O, clock or chance: the state machine, and what can be said beside it."""
+"""The key space's deterministic state machine: MVCC store, leases, transactions and watches. It does no I/O."""
 
 from orbit_net._cluster.keyspace.core.keyspace import Keyspace, KeyspaceObserver
 

@@ -1,4 +1,4 @@
-"""Requests as commands of the log: the name of the request, and its protobuf message."""
+"""Encoding of key space requests as Raft commands: a type name and the protobuf message in base64."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KeyspaceRequest: TypeAlias = (
     PutRequest | DeleteRangeRequest | TxnRequest | CompactionRequest | LeaseGrantRequest | LeaseRevokeRequest
 )
 
-# Text and not an object of JSON: the log has to be read again, and this is read in half the time.
+# A string, not a JSON object, because it decodes in half the time.
 _TYPES: Final[dict[str, type[Any]]] = {
     "etcd.put": PutRequest,
     "etcd.delete": DeleteRangeRequest,
@@ -44,9 +44,9 @@ def encode_request(request: KeyspaceRequest) -> UserCommand:
 
 
 def decode_request(command: RaftCommand) -> KeyspaceRequest | None:
-    """Return the request in a command; None for a command that is none of ours.
+    """Return the request in a command, or None if it is not a key space command.
 
-    Raises :class:`DecodeError`, or a :class:`ValueError`, for one that only looks like it.
+    Raises :class:`DecodeError` or :class:`ValueError` if it is malformed.
     """
     if not isinstance(command, UserCommand) or type(command.value) is not str:
         return None

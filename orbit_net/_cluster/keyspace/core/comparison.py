@@ -1,4 +1,4 @@
-"""The conditions of a transaction."""
+"""Evaluation of the comparisons in an etcd transaction."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ _ABSENT: Final = KeyValue()
 
 
 def holds(versions: MvccStore, compare: Compare) -> bool:
-    """Whether a condition holds for every key of its range.
+    """Return whether a comparison holds for every key in its range.
 
-    Of keys that are not there, all numbers are 0; they have no value, and nothing that is said of it is true.
+    A missing key has version, revisions and lease 0, and fails every comparison of its value.
     """
     if compare.range_end:
         pairs = versions.range(*bounds(compare.key, compare.range_end))
@@ -47,9 +47,9 @@ def holds(versions: MvccStore, compare: Compare) -> bool:
         if field == "value":
             return False
         pairs = [_ABSENT]
-    if field is None or result is None:  # of a later version of the protocol; etcd takes both as fulfilled
+    if field is None or result is None:  # from a later protocol version; etcd treats both as true
         return True
     wanted = getattr(compare, field)
-    if wanted is None:  # a 0 that was left out
+    if wanted is None:  # an omitted zero value
         wanted = b"" if field == "value" else 0
     return all(result(getattr(pair, field), wanted) for pair in pairs)

@@ -1,4 +1,4 @@
-"""What etcd refuses, with the status and in the words by which its clients tell one from the other."""
+"""etcd's errors, with the exact statuses and messages by which its clients recognise them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Carrying out requests that change keys."""
+"""Execution of the key space's write requests: put, delete and transactions."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ def complete(steps: Steps[Result]) -> Result:
 
 
 class Execution:
-    """Does what requests say to ``versions`` and ``leases``; nothing is done of one that is refused.
+    """Executes write requests on the store and the leases. A rejected request changes nothing.
 
-    What it does is left open: :meth:`MvccStore.commit` makes a revision of it.
+    The changes stay uncommitted until :meth:`MvccStore.commit` makes them a revision.
     """
 
     def __init__(self, versions: MvccStore, leases: Leases) -> None:
@@ -56,8 +56,8 @@ class Execution:
         self._leases = leases
 
     def put(self, request: PutRequest) -> PutResponse:
-        """Write one key. Raises :class:`GRPCError` if its lease, or what is to be kept of it, is not there."""
-        self._leases.check(request.lease)  # which etcd looks at first here, and last in a transaction
+        """Write one key. Raises :class:`GRPCError` for an unknown lease, or ``ignore_*`` on a missing key."""
+        self._leases.check(request.lease)  # etcd checks this first here, but last in a transaction
         self._check_put(request)
         return self._put(request)
 
@@ -87,9 +87,9 @@ class Execution:
             self._leases.detach(pair)
 
     def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
-        """Compare, and do one list of operations or the other. Raises :class:`GRPCError` as the operations do."""
+        """Evaluate the comparisons and run the success or failure operations. Raises :class:`GRPCError`."""
         branch = self._choose(request)
-        # Everything is compared and checked before anything is done, as in etcd; and there, writes come first.
+        # As in etcd, validate everything before changing anything, and writes before reads.
         for operation in branch.operations():
             if operation.request_put is not None:
                 self._check_put(operation.request_put)
@@ -130,7 +130,7 @@ class Execution:
     # --- transactions ----------------------------------------------------------------------------
 
     def _choose(self, request: TxnRequest) -> _Branch:
-        """Find out which operations will be done, those of transactions within included."""
+        """Select the operations to run, including those of nested transactions."""
         succeeded = all(holds(self._versions, compare) for compare in request.compare)
         operations = request.success if succeeded else request.failure
         return _Branch(
@@ -157,13 +157,13 @@ class Execution:
 
 @dataclass(slots=True)
 class _Branch:
-    """The half of a transaction that is done, with the same of each transaction within it."""
+    """The selected branch of a transaction, with that of each nested transaction."""
 
     succeeded: bool
     chosen: list[tuple[RequestOp, _Branch | None]]
 
     def operations(self) -> Iterator[RequestOp]:
-        """Yield all operations that are no transactions, in order."""
+        """Yield the operations in order, flattening nested transactions."""
         for operation, inner in self.chosen:
             inside: Iterable[RequestOp] = (operation,) if inner is None else inner.operations()
             yield from inside

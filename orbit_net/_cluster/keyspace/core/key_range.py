@@ -1,12 +1,12 @@
-"""What a key and a ``range_end`` of etcd mean."""
+"""Conversion of etcd's ``key`` and ``range_end`` to a half-open key range."""
 
 from __future__ import annotations
 
 
 def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
-    """Return the first key of a range, and the first one behind it; None if all keys from the first on are in it.
+    """Return the range's start and its exclusive end, or None for no upper bound.
 
-    Without a ``range_end`` it is one key, and a single zero byte is the end of all keys.
+    An empty ``range_end`` selects one key, and a single zero byte selects all keys from ``key`` on.
     """
     if not range_end:
         return key, key + b"\0"

@@ -1,4 +1,4 @@
-"""The replicated key space of etcd, as a state machine."""
+"""The etcd-compatible key space as a Raft state machine."""
 
 from __future__ import annotations
 
@@ -38,33 +38,33 @@ if TYPE_CHECKING:
     from orbit_net.proto.mvccpb import KeyValue
 
 
-_AT_ONCE: Final = 64
-"""Parts of a dictionary that are let go of in one step: a gigabyte at once takes a third of a second."""
+_SHARDS_PER_STEP: Final = 64
+"""Shards of the old store that are freed per restore step. Freeing a gigabyte blocks for a third of a second."""
 
 
 @set_module("orbit_net.keyspace")
 class KeyspaceObserver(Protocol):
-    """Told of what has changed, in the midst of the driver's turn: must not wait, and must not raise."""
+    """Callbacks for changes of a :class:`Keyspace`. They run while a command is applied, so must not block or raise."""
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
-        """``revision`` has changed these keys; a deleted one has the ``version`` 0.
+        """Called with the keys that ``revision`` changed. A deleted key has ``version`` 0.
 
         A revision of more than 1,000 keys is reported in several consecutive calls.
         """
 
     def on_lease(self, lease: int, seconds: int) -> None:
-        """A lease was granted for so many seconds, or, with 0, has ended."""
+        """Called when a lease is granted, with its TTL in seconds, or revoked, with 0."""
 
     def on_restore(self, revision: int) -> None:
-        """A snapshot took the place of everything; before, it was at ``revision``. May be called in another thread."""
+        """Called after a snapshot has replaced the state, which was at ``revision``. May run on another thread."""
 
 
 @set_module("orbit_net.keyspace")
 class Keyspace:
-    """Keys with versions, leases and transactions, the same on every node: give it to a :class:`RaftConsensus`.
+    """An MVCC key-value store with leases and transactions, for use as the state machine of a :class:`RaftConsensus`.
 
-    :class:`~orbit_net.keyspace.KeyspaceServer` brings requests here, and lets the time pass. Whoever reads here
-    directly sees what this node has: perhaps not the newest. Answers hold the store's own messages: do not change them.
+    :class:`~orbit_net.keyspace.KeyspaceServer` serves it and expires its leases. Direct reads see this node's state,
+    which may be stale. Responses share the store's messages and must not be modified.
     """
 
     def __init__(self) -> None:
@@ -84,26 +84,26 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """How many revisions there were, the first being 1."""
+        """The current revision. An empty store is at revision 1."""
         return self.versions.revision
 
     def subscribe(self, observer: KeyspaceObserver) -> None:
-        """Tell ``observer`` of each change from now on."""
+        """Notify ``observer`` of each change from now on."""
         self._observers = (*self._observers, observer)
 
     def unsubscribe(self, observer: KeyspaceObserver) -> None:
-        """Tell it nothing more."""
+        """Stop notifying ``observer``."""
         self._observers = tuple(each for each in self._observers if each is not observer)
 
     # --- reading ---------------------------------------------------------------------------------
 
     def range(self, request: RangeRequest) -> RangeResponse:
-        """Read what this node has. Raises :class:`GRPCError` for a revision that cannot be read."""
+        """Read from the local state. Raises :class:`GRPCError` for a compacted or future revision."""
         self._finish_command()
         return read_range(self.versions, request)
 
     def read_only_txn(self, request: TxnRequest) -> TxnResponse:
-        """Carry out a transaction that changes nothing, on this node alone. Raises :class:`GRPCError` likewise."""
+        """Run a read-only transaction on the local state. Raises :class:`GRPCError` like :meth:`range`."""
         self._finish_command()
         return complete(self._execution.txn(request))
 
@@ -115,9 +115,9 @@ class Keyspace:
     # --- as a state machine ----------------------------------------------------------------------
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Carry out a request; others than ours change nothing.
+        """Apply a committed key space command. Other commands are ignored.
 
-        Raises :class:`GRPCError` for what etcd refuses; nothing has changed then.
+        Raises :class:`GRPCError`, without changing anything, where etcd would reject the request.
         """
         return complete(self._apply_steps(index, command))
 
@@ -173,11 +173,11 @@ class Keyspace:
     # --- snapshots -------------------------------------------------------------------------------
 
     def snapshot_pieces(self) -> Iterator[bytes]:
-        """Return everything that is here now, history and leases included; further commands are applied meanwhile."""
+        """Return a snapshot of the keys, history and leases in chunks. Commands may be applied during the iteration."""
         return write_parts(self.versions, self.leases)
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
-        """Replace everything, at once when all is there. Raises :class:`DecodeError` for what is no snapshot."""
+        """Restore a snapshot in steps, replacing the state atomically at the end. Raises :class:`DecodeError`."""
         versions, leases = MvccStore(), Leases()
         yield from read_parts(pieces, versions, leases)
         before, self.versions = self.versions, versions
@@ -188,7 +188,7 @@ class Keyspace:
         old = [part for part in before.keys.freeze() if part]
         del before
         while old:
-            del old[-_AT_ONCE:]
+            del old[-_SHARDS_PER_STEP:]
             yield
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""When each lease runs out. Pure: the time is an argument."""
+"""The expiry times of leases, in a heap. The current time is an argument."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ if TYPE_CHECKING:
 
 
 class LeaseClock:
-    """The ends of leases, in the seconds of any clock that does not go back; a renewal costs the same among millions.
+    """The expiry time of each lease, on a monotonic clock. A renewal takes constant time.
 
-    One that has run out is no longer here: whoever has taken it out sees to it that it ends.
+    An expired lease is removed when it is returned, and the caller must then revoke it.
     """
 
     def __init__(self, ends: Iterable[tuple[int, float]] = ()) -> None:
         self._ends = dict(ends)
-        # Renewals do not move a lease here: it finds out that it has more time when its old time has come.
+        # A renewal does not update the heap. The entry is pushed again when its old time is reached.
         self._due = [(end, lease) for lease, end in self._ends.items()]
         heapq.heapify(self._due)
 
@@ -28,33 +28,33 @@ class LeaseClock:
         return len(self._ends)
 
     def add(self, lease: int, end: float) -> None:
-        """Take a lease in."""
+        """Add a lease that expires at ``end``."""
         self._ends[lease] = end
         heapq.heappush(self._due, (end, lease))
-        if len(self._due) > 2 * len(self._ends) + 100:  # of leases that have ended long before their time
+        if len(self._due) > 2 * len(self._ends) + 100:  # drop the entries of revoked leases
             self._due = [(end, lease) for lease, end in self._ends.items()]
             heapq.heapify(self._due)
 
     def renew(self, lease: int, end: float) -> None:
-        """Let a lease that is here run until ``end``, if that is later."""
+        """Extend a lease to ``end``, if that is later."""
         self._ends[lease] = max(end, self._ends[lease])
 
     def remove(self, lease: int) -> None:
-        """Forget a lease, which may have been taken out."""
+        """Remove a lease, if it is present."""
         self._ends.pop(lease, None)
 
     def remaining(self, lease: int, now: float) -> float:
-        """Return the seconds that a lease has left; 0 for one that has run out."""
+        """Return a lease's remaining seconds, or 0 if it has expired."""
         return max(0.0, self._ends.get(lease, now) - now)
 
     def next_end(self) -> float | None:
-        """Return when to look again: nothing runs out before."""
+        """Return a lower bound for the next expiry, or None if there are no leases."""
         return self._due[0][0] if self._due else None
 
-    def take_expired(self, now: float, most: int) -> list[int]:
-        """Take out what has run out, at most so many."""
+    def take_expired(self, now: float, limit: int) -> list[int]:
+        """Remove and return up to ``limit`` expired leases."""
         expired: list[int] = []
-        while self._due and self._due[0][0] <= now and len(expired) < most:
+        while self._due and self._due[0][0] <= now and len(expired) < limit:
             _, lease = heapq.heappop(self._due)
             end = self._ends.get(lease)
             if end is None:

@@ -1,4 +1,4 @@
-"""Which leases there are, and which keys end with them."""
+"""The replicated table of leases and their attached keys."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ if TYPE_CHECKING:
 
 
 class Leases:
-    """What every node knows of leases: their seconds and their keys. When one runs out, the leader says."""
+    """The TTL and the keys of each lease. Expiry times are not replicated: only the leader tracks them."""
 
     def __init__(self) -> None:
         self.seconds: dict[int, int] = {}
-        """How long each lease lives without being prolonged."""
+        """The TTL of each lease in seconds."""
         self._keys: dict[int, set[bytes]] = {}
 
     def grant(self, lease: int, seconds: int) -> None:
-        """Make a lease. Raises :class:`GRPCError` where there is one of this number."""
+        """Create a lease. Raises :class:`GRPCError` if the ID is in use."""
         if lease in self.seconds:
             raise GRPCError(*LEASE_EXISTS)
         self.seconds[lease] = seconds
 
     def revoke(self, lease: int) -> None:
-        """End a lease that has no keys any more."""
+        """Delete a lease whose keys have been deleted."""
         del self.seconds[lease]
 
     def check(self, lease: int) -> None:
-        """Raise :class:`GRPCError` if there is no such lease; 0 is none, and always right."""
+        """Raise :class:`GRPCError` if the lease does not exist. ID 0 means no lease and is always valid."""
         if lease and lease not in self.seconds:
             raise GRPCError(*LEASE_NOT_FOUND)
 
     def keys(self, lease: int) -> Iterable[bytes]:
-        """Return the keys that end with a lease, sorted: every node deletes them in one order."""
+        """Return a lease's keys, sorted so that every node deletes them in the same order."""
         return sorted(self._keys.get(lease, ()))
 
     def sort_keys(self, lease: int) -> Generator[int, None, Iterator[bytes]]:
@@ -52,7 +52,7 @@ class Leases:
         return heapq.merge(*runs)
 
     def move(self, before: KeyValue | None, after: KeyValue) -> None:
-        """Attach a key that has changed to its lease, and to no other."""
+        """Move a changed key from its old lease to its new one."""
         former = 0 if before is None else before.lease
         if former == after.lease:
             return
@@ -70,4 +70,4 @@ class Leases:
                 del self._keys[pair.lease]
 
     def __repr__(self) -> str:
-        return f"<Leases, {len(self.seconds)} of them, {len(self._keys)} with keys>"
+        return f"<Leases: {len(self.seconds)}, {len(self._keys)} with keys>"

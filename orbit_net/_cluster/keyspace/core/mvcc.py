@@ -1,4 +1,4 @@
-"""Every key with its versions, as far back as they can be read."""
+"""The multi-version (MVCC) store of the key space."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ if TYPE_CHECKING:
 STEP: Final = 1_000
 """Keys that are processed between two yields to the event loop."""
 _SWEPT: Final = 100
-"""Revisions that one step of :meth:`MvccStore.sweep` clears away: more than one command adds, and soon done."""
+"""Revisions that one :meth:`MvccStore.sweep` frees: more than a command adds, but few enough to be quick."""
 _revision_of: Final = attrgetter("mod_revision")
 
 
 class MvccStore:
-    """The history of all keys, in the revisions of etcd: each command that changes keys makes the next one.
+    """All versions of all keys since the last compaction. As in etcd, each command that writes creates a revision.
 
-    A version is a :class:`~orbit_net.proto.mvccpb.KeyValue` that never changes; that of a deleted key has the
-    ``version`` 0 and no value. What a command records can be read at once, and belongs to no revision before
-    :meth:`commit`. Nothing before ``compacted`` can be read; it is cleared away later, a little with each command.
+    A version is an immutable :class:`~orbit_net.proto.mvccpb.KeyValue`; a tombstone has ``version`` 0. A command's
+    writes are readable immediately and become a revision at :meth:`commit`. Versions before ``compacted`` are
+    unreadable, and are freed incrementally.
     """
 
     def __init__(self) -> None:
@@ -42,28 +42,28 @@ class MvccStore:
         self.changes: dict[int, Sequence[KeyValue]] = {}
         """What each revision since ``compacted`` has changed, in order."""
         self.open: list[KeyValue | bytes] = []
-        """What the command that is being carried out has changed."""
+        """The uncommitted changes of the current command."""
         self.busy = False
         """Whether a command is in progress: its changes are incomplete, or observers have not seen all of them."""
         self.keys: CopyOnWriteDict[bytes, list[KeyValue]] = CopyOnWriteDict()
         """The versions of each key, the oldest first. The keys of a large deletion share a tombstone without a key."""
         self._live = SortedKeys()
         self._dead = SortedKeys()
-        """The keys that are deleted, and were there at a revision that can be read."""
+        """Deleted keys that still exist at a readable revision."""
         self._sizes: dict[int, int] = {}  # bytes of the keys and values in ``changes``
         self._open_size = 0
         self._tombstone: KeyValue | None = None  # of the open revision, if it is a large deletion
-        self._oldest = 2  # of the revisions in ``changes``
+        self._oldest = 2  # the oldest revision in ``changes``
 
     # --- reading ---------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> KeyValue | None:
-        """Return a key as it is now."""
+        """Return the current version of a key, or None."""
         versions = self.keys.get(key)
         return versions[-1] if versions and versions[-1].version else None
 
     def get_at(self, key: bytes, revision: int) -> KeyValue | None:
-        """Return a key as it was; None where it was not there, or that cannot be read any more."""
+        """Return a key's version at ``revision``, or None if it did not exist or that is compacted."""
         if revision < self.compacted:
             return None
         versions = self.keys.get(key, ())
@@ -71,7 +71,7 @@ class MvccStore:
         return versions[index - 1] if index and versions[index - 1].version else None
 
     def check(self, revision: int) -> None:
-        """Raise :class:`GRPCError` for a revision that cannot be read."""
+        """Raise :class:`GRPCError` for a compacted or future revision."""
         if revision > self.revision:
             raise GRPCError(*FUTURE_REVISION)
         if revision < self.compacted:
@@ -86,7 +86,7 @@ class MvccStore:
     def range(
         self, start: bytes, end: bytes | None, revision: int | None = None, limit: int | None = None
     ) -> list[KeyValue]:
-        """Return the first keys of a range, sorted, as they are now or were at a revision."""
+        """Return up to ``limit`` keys of a range in order, at ``revision`` or at the current state."""
         if revision is None:
             keys = self.keys
             return [keys[key][-1] for key in self._live.between(start, end, limit)]
@@ -99,17 +99,17 @@ class MvccStore:
             if pair is not None:
                 yield pair
 
-    # --- changing --------------------------------------------------------------------------------
+    # --- writing ---------------------------------------------------------------------------------
 
     def record(self, pair: KeyValue) -> None:
-        """Take a new version of a key, which is the newest from now on."""
+        """Add a new latest version of a key."""
         key = pair.key
         versions = self.keys.get(key)
         if versions is None:
             self.keys[key] = [pair]
             self._live.add(key)
         else:
-            # In place: whoever reads a frozen state finds newer versions behind those of its time, and leaves them out.
+            # Append in place: a snapshot that shares this list ignores versions after its own revision.
             there = bool(versions[-1].version)
             versions.append(pair)
             if there != bool(pair.version):
@@ -122,7 +122,7 @@ class MvccStore:
         self.open.append(pair)
 
     def delete(self, keys: list[bytes]) -> None:
-        """Delete keys that are there."""
+        """Delete existing keys."""
         if len(self.open) + len(keys) < STEP:
             for key in keys:
                 self.record(KeyValue(key=key, mod_revision=self.revision + 1))
@@ -139,7 +139,7 @@ class MvccStore:
         self.open += keys
 
     def commit(self) -> Sequence[KeyValue]:
-        """Make a revision of what was recorded, if anything was, and return that."""
+        """Create a revision from the uncommitted changes, if there are any, and return them."""
         changed = cast("Sequence[KeyValue]", self.open)
         if self._tombstone is not None:
             changed = CompactChanges(self.open, self.revision + 1)
@@ -150,29 +150,29 @@ class MvccStore:
             self._sizes[self.revision], self._open_size = self._open_size, 0
         return changed
 
-    # --- forgetting ------------------------------------------------------------------------------
+    # --- compaction ------------------------------------------------------------------------------
 
     def compact(self, revision: int) -> None:
-        """Have nothing before ``revision`` be read any more. Raises :class:`GRPCError` for one that cannot be."""
+        """Make revisions before ``revision`` unreadable. Raises :class:`GRPCError` if it is compacted or future."""
         if revision <= self.compacted:
             raise GRPCError(*COMPACTED)
         if revision > self.revision:
             raise GRPCError(*FUTURE_REVISION)
         self.compacted = revision
 
-    def recent(self, most: int, size: int) -> tuple[int, int]:
-        """Return the first of the latest revisions, ``most`` of them or as many as have ``size`` bytes, and these."""
+    def recent(self, limit: int, size: int) -> tuple[int, int]:
+        """Return the start of the latest ``limit`` revisions that fit in ``size`` bytes, and their size."""
         revision, total = self.revision, 0
-        while revision > max(self.compacted, self.revision - most, 1):
+        while revision > max(self.compacted, self.revision - limit, 1):
             more = self._sizes[revision]
             if total + more > size:
                 break
             revision, total = revision - 1, total + more
         return revision, total
 
-    def sweep(self, most: int = _SWEPT) -> Iterator[int]:
-        """Clear away what cannot be read any more, of ``most`` revisions. Yields the number of keys of each step."""
-        for revision in range(self._oldest, min(self.compacted, self._oldest + most)):
+    def sweep(self, limit: int = _SWEPT) -> Iterator[int]:
+        """Free the compacted versions of up to ``limit`` revisions. Yields the number of keys of each step."""
+        for revision in range(self._oldest, min(self.compacted, self._oldest + limit)):
             self._oldest += 1
             self._sizes.pop(revision, None)
             changes = self.changes.pop(revision, ())
@@ -186,7 +186,7 @@ class MvccStore:
         versions = self.keys.get(key)
         if versions is None:
             return
-        # Of those up to ``compacted`` only the last is left, and not even that if it says that the key is not there.
+        # Keep only the last version up to ``compacted``, and drop that too if it is a tombstone.
         first, last = 0, len(versions) - 1
         while first < last and versions[first + 1].mod_revision <= self.compacted:
             first += 1
@@ -195,7 +195,7 @@ class MvccStore:
         if not first:
             return
         self.size -= sum(len(key) + len(pair.value) for pair in versions[:first])
-        # A new list, for somebody may read the old one as part of a frozen state.
+        # Copy the list, because a snapshot may share it.
         if first <= last:
             self.keys[key] = versions[first:]
         else:
@@ -205,19 +205,18 @@ class MvccStore:
     # --- restoring -------------------------------------------------------------------------------
 
     def begin_at(self, revision: int, compacted: int) -> None:
-        """Be what a snapshot was taken of, once it has been filled: see
-        :mod:`orbit_net._cluster.keyspace.core.snapshot`."""
+        """Start restoring a snapshot that has these revisions."""
         self.revision, self.compacted = revision, compacted
         self._oldest = max(2, compacted)
 
     def load(self, pair: KeyValue) -> None:
-        """Take a key as it was at ``compacted``."""
+        """Restore a key's version at the compaction revision."""
         self.record(pair)
         self.open.clear()
         self._open_size = 0
 
     def replay(self, pair: KeyValue) -> None:
-        """Take what has happened since, in order; what made the revision ``compacted`` is there already."""
+        """Restore one change of the history, in order. Changes at the compaction revision are already loaded."""
         if pair.mod_revision > self.compacted:
             self.load(pair)
         revision = pair.mod_revision
@@ -225,4 +224,4 @@ class MvccStore:
         self._sizes[revision] = self._sizes.get(revision, 0) + len(pair.key) + len(pair.value)
 
     def __repr__(self) -> str:
-        return f"<Versions at {self.revision}, readable from {max(self.compacted, 1)}>"
+        return f"<MvccStore at {self.revision}, readable from {max(self.compacted, 1)}>"

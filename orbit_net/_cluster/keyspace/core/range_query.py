@@ -1,4 +1,4 @@
-"""Answers to a RangeRequest: chosen, sorted, cut off."""
+"""Execution of an etcd range request: filtering, sorting and limiting."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ _SORTED_BY: Final[dict[RangeRequestSortTarget, Callable[[KeyValue], Any]]] = {
 
 
 def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
-    """Read; raises :class:`GRPCError` for a revision that cannot be read.
+    """Execute a range request. Raises :class:`GRPCError` for a compacted or future revision.
 
-    What the present command has changed counts, unless a revision is asked for.
+    The result includes the current command's uncommitted changes, unless the request names a revision.
     """
     now = versions.revision + bool(versions.open)
     answer = RangeResponse(header=ResponseHeader(revision=now))
@@ -43,7 +43,7 @@ def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
         versions.check(revision)
         if revision == now:
             revision = None
-    if not request.range_end and revision is None:  # one key: most requests
+    if not request.range_end and revision is None:  # the common case: a single key
         pair = versions.get(request.key)
         pairs = [] if pair is None else [pair]
         answer.count = len(pairs)
@@ -61,7 +61,7 @@ def read_range(versions: MvccStore, request: RangeRequest) -> RangeResponse:
 
 
 def _limit(request: RangeRequest) -> int | None:
-    """Return how many keys are needed: one more than asked for tells that there are more."""
+    """Return how many keys to read, or None for all. One extra key shows whether there are more."""
     chosen = request.min_mod_revision or request.max_mod_revision
     chosen = chosen or request.min_create_revision or request.max_create_revision
     if request.limit <= 0 or chosen or request.sort_order != RangeRequestSortOrder.NONE:
@@ -78,7 +78,7 @@ def _chosen(request: RangeRequest, pairs: list[KeyValue]) -> list[KeyValue]:
         pairs = [pair for pair in pairs if pair.create_revision <= request.max_create_revision]
     if request.min_create_revision:
         pairs = [pair for pair in pairs if pair.create_revision >= request.min_create_revision]
-    # As they come, they are sorted by their keys. etcd sorts upwards whoever names only what to sort by.
+    # The keys are already in ascending key order. As in etcd, a sort target without an order sorts ascending.
     order, target = request.sort_order, request.sort_target
     descending = order == RangeRequestSortOrder.DESCEND
     if (target != RangeRequestSortTarget.KEY or descending) and target in _SORTED_BY:

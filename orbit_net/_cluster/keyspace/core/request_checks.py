@@ -1,4 +1,4 @@
-"""What is wrong with a request whatever the store holds: nothing of this comes into the log."""
+"""Stateless validation of key space requests, done before they are proposed to Raft."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 
 
 _OPERATIONS: Final = 128
-"""Operations of a transaction, and conditions; one within another has what the outer one leaves (etcd's default)."""
+"""Maximum operations or comparisons per transaction (etcd's default). A nested one gets what its parent leaves."""
 
 
 def check_key(request: RangeRequest | DeleteRangeRequest) -> None:
-    """Raise :class:`GRPCError` for a range without a first key."""
+    """Raise :class:`GRPCError` if the request has no key."""
     if not request.key:
         raise GRPCError(*EMPTY_KEY)
 
 
 def check_put(request: PutRequest) -> None:
-    """Raise :class:`GRPCError` for a write without a key, or that both gives and keeps something."""
+    """Raise :class:`GRPCError` for a put without a key, or with both a value or lease and its ``ignore_*`` flag."""
     if not request.key:
         raise GRPCError(*EMPTY_KEY)
     if request.ignore_value and request.value:
@@ -50,9 +50,9 @@ def check_txn(request: TxnRequest) -> None:
     _written(request.failure)
 
 
-def _check_parts(request: TxnRequest, most: int) -> None:
+def _check_parts(request: TxnRequest, limit: int) -> None:
     size = max(len(request.compare), len(request.success), len(request.failure))
-    if size > most:
+    if size > limit:
         raise GRPCError(*TOO_MANY_OPERATIONS)
     if not all(compare.key for compare in request.compare):
         raise GRPCError(*EMPTY_KEY)
@@ -64,13 +64,13 @@ def _check_parts(request: TxnRequest, most: int) -> None:
         elif operation.request_delete_range is not None:
             check_key(operation.request_delete_range)
         elif operation.request_txn is not None:
-            _check_parts(operation.request_txn, most - size)
+            _check_parts(operation.request_txn, limit - size)
         else:
             raise GRPCError(*KEY_NOT_FOUND)
 
 
 class _Deleted:
-    """Ranges of keys that are deleted, joined and in order: thousands of keys are looked up in them."""
+    """A sorted set of merged key ranges that a transaction deletes, with fast membership tests."""
 
     def __init__(self) -> None:
         self.ranges: list[tuple[bytes, bytes]] = []
@@ -90,11 +90,10 @@ class _Deleted:
 
 
 def _written(operations: list[RequestOp]) -> tuple[set[bytes], _Deleted]:
-    """Return the keys that are written and deleted; raise for one that is both, or is written twice.
+    """Return the keys that the operations put and delete. Raises for a key that is in both, or is put twice.
 
-    Of a transaction within, only one half is done: both may write the same key. Two things are let through, as in etcd,
-    and then done one after the other: to delete what a transaction within has written before, and whatever is deleted
-    up to the end of all keys.
+    The two branches of a nested transaction may put the same key. As in etcd, two conflicts are allowed and run in
+    order: deleting what an earlier nested transaction put, and a deletion without an upper bound.
     """
     deleted = _Deleted()
     deletions = [one.request_delete_range for one in operations if one.request_delete_range is not None]
@@ -119,7 +118,7 @@ def _check_new(keys: Iterable[bytes], written: set[bytes], deleted: _Deleted) ->
 
 
 def operations_of(request: TxnRequest) -> Iterator[RequestOp]:
-    """Yield what a transaction may do, whichever half of it is done, that of transactions within included."""
+    """Yield the operations of both branches of a transaction, including nested ones."""
     for operation in (*request.success, *request.failure):
         if operation.request_txn is None:
             yield operation

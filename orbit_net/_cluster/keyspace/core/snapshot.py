@@ -1,4 +1,4 @@
-"""The key space as bytes, and back, a little at a time."""
+"""Incremental encoding and decoding of key space snapshots."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ if TYPE_CHECKING:
 
 
 _PIECE: Final = 262_144
-"""Bytes of keys and values of a part, about."""
-_MOST: Final = 2_000
-"""Versions or leases of a part: as many as are written, or read, in some milliseconds."""
+"""Approximate bytes of keys and values per snapshot part."""
+_MAX_ITEMS: Final = 2_000
+"""Maximum versions or leases per part, which keeps each step within a few milliseconds."""
 _LENGTH: Final = 4
 _codec: Final = Codec()
 
 
 def write_parts(versions: MvccStore, leases: Leases) -> Iterator[bytes]:
-    """Return the parts of what is there now; it may change while they are drawn."""
+    """Return the parts of a snapshot of the current state. The store may change during the iteration."""
     head = SnapshotPart(revision=versions.revision, compacted=versions.compacted)
     return _parts(head, versions.keys.freeze(), versions.changes.copy(), leases.seconds.copy())
 
@@ -39,7 +39,7 @@ def _parts(
 ) -> Iterator[bytes]:
     yield _framed(head)
     granted = iter(leases.items())
-    while some := [GrantedLease(id=lease, ttl=ttl) for lease, ttl in islice(granted, _MOST)]:
+    while some := [GrantedLease(id=lease, ttl=ttl) for lease, ttl in islice(granted, _MAX_ITEMS)]:
         yield _framed(SnapshotPart(leases=some))
     for keys in _batches(_old_keys(parts, head.compacted)):
         yield _framed(SnapshotPart(keys=keys))
@@ -50,9 +50,9 @@ def _parts(
 
 
 def _old_keys(parts: list[dict[bytes, list[KeyValue]]], revision: int) -> Iterator[KeyValue]:
-    """Yield the keys that were there at a revision."""
+    """Yield each key's version at ``revision``."""
     while parts:
-        for versions in parts.pop().values():  # let go of one after the other: a million keys at once take 50 ms
+        for versions in parts.pop().values():  # free shards one by one: a million keys in one step block for 50 ms
             old = None
             for pair in versions:
                 if pair.mod_revision > revision:
@@ -68,7 +68,7 @@ def _batches(pairs: Iterator[KeyValue]) -> Iterator[list[KeyValue]]:
     for pair in pairs:
         batch.append(pair)
         size += len(pair.key) + len(pair.value)
-        if size >= _PIECE or len(batch) >= _MOST:
+        if size >= _PIECE or len(batch) >= _MAX_ITEMS:
             yield batch
             batch, size = [], 0
     if batch:
@@ -81,7 +81,7 @@ def _framed(part: SnapshotPart) -> bytes:
 
 
 def read_parts(pieces: Iterator[bytes], versions: MvccStore, leases: Leases) -> Iterator[None]:
-    """Fill an empty store, a little in each step. Raises :class:`DecodeError` for what is no snapshot, or cut."""
+    """Load a snapshot into an empty store, one part per step. Raises :class:`DecodeError` if it is invalid."""
     begun = False
     for part in _unframed(pieces):
         if part.end and begun:
@@ -91,7 +91,7 @@ def read_parts(pieces: Iterator[bytes], versions: MvccStore, leases: Leases) -> 
             versions.begin_at(part.revision, part.compacted)
         _load(part, versions, leases)
         yield
-    raise DecodeError("the snapshot of a key space is cut, or is none")
+    raise DecodeError("the key space snapshot is truncated")
 
 
 def check_format(start: bytes) -> None:

@@ -1,18 +1,18 @@
-"""Keys in their order."""
+"""A sorted set of byte keys with fast range queries."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from typing import Final
 
-_MOST: Final = 1_000
-"""Keys of a block: few enough to move them all at each change, and enough to have few blocks."""
+_BLOCK_SIZE: Final = 1_000
+"""Maximum keys per block. It balances the cost of an insertion against the number of blocks."""
 
 
 class SortedKeys:
-    """A sorted set of keys, in blocks: a change, a count and the way to a key cost some microseconds among millions.
+    """A sorted set of keys, stored as a list of sorted blocks. Operations take microseconds with millions of keys.
 
-    An ``end`` is not part of its range; None is the end of all keys.
+    A range's ``end`` is exclusive, and None means no upper bound.
     """
 
     __slots__ = ("_blocks", "_firsts")
@@ -20,26 +20,26 @@ class SortedKeys:
     def __init__(self) -> None:
         self._blocks: list[list[bytes]] = [[]]
         self._firsts = [b""]
-        """Of each block: no key in it is smaller, and none of the blocks before it is not."""
+        """The lower bound of each block."""
 
     def add(self, key: bytes) -> None:
-        """Add a key that is not there."""
-        place = bisect_right(self._firsts, key) - 1
-        block = self._blocks[place]
+        """Add a key that is not in the set."""
+        block_index = bisect_right(self._firsts, key) - 1
+        block = self._blocks[block_index]
         insort(block, key)
-        if len(block) > _MOST:
-            half = _MOST // 2
-            self._blocks.insert(place + 1, block[half:])
-            self._firsts.insert(place + 1, block[half])
+        if len(block) > _BLOCK_SIZE:
+            half = _BLOCK_SIZE // 2
+            self._blocks.insert(block_index + 1, block[half:])
+            self._firsts.insert(block_index + 1, block[half])
             del block[half:]
 
     def remove(self, key: bytes) -> None:
-        """Remove a key that is there."""
-        place, index = self._find(key)
-        block = self._blocks[place]
+        """Remove a key that is in the set."""
+        block_index, index = self._find(key)
+        block = self._blocks[block_index]
         del block[index]
-        if not block and place:
-            del self._blocks[place], self._firsts[place]
+        if not block and block_index:
+            del self._blocks[block_index], self._firsts[block_index]
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Return how many keys a range has."""
@@ -48,26 +48,26 @@ class SortedKeys:
         blocks = self._blocks
         first, low = self._find(start)
         last, high = (len(blocks) - 1, len(blocks[-1])) if end is None else self._find(end)
-        return sum(len(blocks[place]) for place in range(first, last)) - low + high
+        return sum(len(blocks[block_index]) for block_index in range(first, last)) - low + high
 
     def between(self, start: bytes, end: bytes | None, limit: int | None = None) -> list[bytes]:
         """Return the keys of a range, at most ``limit`` of them."""
         keys: list[bytes] = []
         if end is not None and end <= start:
             return keys
-        place, low = self._find(start)
-        while place < len(self._blocks) and (limit is None or len(keys) < limit):
-            block = self._blocks[place]
+        block_index, low = self._find(start)
+        while block_index < len(self._blocks) and (limit is None or len(keys) < limit):
+            block = self._blocks[block_index]
             high = len(block) if end is None else bisect_left(block, end)
             keys += block[low:high] if limit is None else block[low : min(high, low + limit - len(keys))]
             if high < len(block):
                 break
-            place, low = place + 1, 0
+            block_index, low = block_index + 1, 0
         return keys
 
     def _find(self, key: bytes) -> tuple[int, int]:
-        place = bisect_right(self._firsts, key) - 1
-        return place, bisect_left(self._blocks[place], key)
+        block_index = bisect_right(self._firsts, key) - 1
+        return block_index, bisect_left(self._blocks[block_index], key)
 
     def __len__(self) -> int:
         return sum(map(len, self._blocks))

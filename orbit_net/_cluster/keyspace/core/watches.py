@@ -1,4 +1,4 @@
-"""Who waits for news of which keys."""
+"""The registry of key space watches, indexed by key and range."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ Place = TypeVar("Place")
 
 
 class Watch:
-    """One watch of a stream: how far it has been told, and whether there may be more.
+    """One watch and its position in the history. It buffers no events: they are read when they can be sent.
 
-    It holds no news: they are read from the history when they can be sent. ``next`` is the first revision that it has
-    not been told of; ``wake`` is called when it falls ``behind``.
+    ``next`` is the first revision not yet delivered. ``wake`` is called when it becomes ``behind``.
     """
 
     __slots__ = ("behind", "next", "number", "request", "span", "wake", "wanted")
@@ -41,12 +40,12 @@ class Watch:
         self.wanted = puts, WatchCreateRequestFilterType.NODELETE not in request.filters
 
     def notice(self, revision: int) -> None:
-        """Take notice that a key of its range has changed."""
+        """Record that ``revision`` changed a key in this watch's range."""
         if revision >= self.next:
             self.look_from(revision)
 
     def look_from(self, revision: int) -> None:
-        """Have it look into the history; before ``revision`` there is nothing that it was not told of."""
+        """Mark the watch as behind. It has no undelivered events before ``revision``."""
         if not self.behind:
             self.next = max(self.next, revision)
             self.behind = True
@@ -62,7 +61,7 @@ class Watch:
         return changes
 
     def events(self, versions: MvccStore, changes: Iterable[KeyValue]) -> Iterator[Event]:
-        """Yield the events that this watch wants of ``changes``."""
+        """Yield the events for the ``changes`` that match this watch's range and filters."""
         start, end = self.span
         for pair in changes:
             if start <= pair.key and (end is None or pair.key < end) and self.wanted[not pair.version]:
@@ -72,28 +71,28 @@ class Watch:
 
 
 class Watches:
-    """All watches of a node, by what they watch: a change costs as much as there are different ranges."""
+    """All watches of a node. The cost of a change is proportional to the number of distinct watched ranges."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[Watch, None]] = {}
         self._ranges: dict[tuple[bytes, bytes | None], dict[Watch, None]] = {}
 
     def add(self, watch: Watch) -> None:
-        """Tell it of changes from now on."""
+        """Register a watch."""
         if watch.request.range_end:
             self._ranges.setdefault(watch.span, {})[watch] = None
         else:
             self._keys.setdefault(watch.span[0], {})[watch] = None
 
     def remove(self, watch: Watch) -> None:
-        """Tell it nothing more."""
+        """Unregister a watch."""
         if watch.request.range_end:
             _remove(self._ranges, watch.span, watch)
         else:
             _remove(self._keys, watch.span[0], watch)
 
     def on_change(self, revision: int, keys: Sequence[KeyValue]) -> None:
-        """Wake those whom a revision concerns."""
+        """Wake the watches that a revision affects."""
         ordered = sorted(keys_of(keys))
         for key in ordered:
             for watch in self._keys.get(key, ()):
@@ -105,7 +104,7 @@ class Watches:
                     watch.notice(revision)
 
     def on_restore(self, revision: int) -> None:
-        """Have all look into the new history, from the revision on at which the old one ended."""
+        """Wake all watches after a snapshot has replaced the state at ``revision``."""
         for watches in (*self._keys.values(), *self._ranges.values()):
             for watch in watches:
                 watch.look_from(revision + 1)

@@ -1,4 +1,4 @@
-"""The five services of ``etcdserverpb`` that a node has, and who may call them."""
+"""The five ``etcdserverpb`` services of a node, and their authorization."""
 
 from orbit_net._cluster.keyspace.services.cluster import ClusterService
 from orbit_net._cluster.keyspace.services.guard import Guard

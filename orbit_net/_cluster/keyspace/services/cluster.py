@@ -1,4 +1,4 @@
-"""``etcdserverpb.Cluster``: who the members are."""
+"""The etcd service ``etcdserverpb.Cluster``, which lists and changes the members."""
 
 from __future__ import annotations
 
@@ -41,17 +41,17 @@ if TYPE_CHECKING:
     from orbit_net.raft import RaftConsensus
 
 
-_PATIENCE: Final = 60.0
-"""Seconds that a new member may take to catch up, before it gets its vote."""
-_ASKED: Final = 5.0
-"""Seconds in which a new member has to say who it is."""
+_CATCH_UP_TIMEOUT: Final = 60.0
+"""Seconds that a new member may take to catch up before its promotion."""
+_QUERY_TIMEOUT: Final = 5.0
+"""Timeout in seconds for querying a new member's name."""
 
 
 class ClusterService(Guarded, ClusterBase):
-    """Tells the members, and changes them.
+    """Lists, adds, removes, updates and promotes members.
 
-    A node that is added runs already, without members, and is asked for its name: etcd knows its nodes by their URLs,
-    and we by their names.
+    etcd identifies a new member by its URL, but Raft needs its name. So the node must already be running, without
+    members, and is queried for it.
     """
 
     def __init__(
@@ -80,35 +80,41 @@ class ClusterService(Guarded, ClusterBase):
         return self._members.header(self._keyspace.revision)
 
     async def member_add(self, request: MemberAddRequest) -> MemberAddResponse:
-        """Add the node that answers at an address, and give it a vote once it has caught up."""
+        """Add the node at the given address, and promote it once it has caught up."""
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberAddResponse:
-            newcomer = await self._ask_who(address)
+            newcomer = await self._identify(address)
             node = NodeId.parse(newcomer.name)
-            await _changed(self._consensus.add_node(node, address, learner=request.is_learner, timeout=_PATIENCE))
+            await _changed(
+                self._consensus.add_node(node, address, learner=request.is_learner, timeout=_CATCH_UP_TIMEOUT)
+            )
             members = self._members.describe()
             [member] = [member for member in members if member.id == number_of(node)]
             return MemberAddResponse(header=self._header(), member=member, members=members)
 
         return await self._route.lead(
-            here, lambda channel, options: ClusterStub(channel).member_add(request, **options), timeout=_PATIENCE
+            here,
+            lambda channel, options: ClusterStub(channel).member_add(request, **options),
+            timeout=_CATCH_UP_TIMEOUT,
         )
 
-    async def _ask_who(self, address: str) -> Member:
+    async def _identify(self, address: str) -> Member:
         try:
-            answer = await ClusterStub(self._route.channel(address)).member_list(MemberListRequest(), timeout=_ASKED)
+            answer = await ClusterStub(self._route.channel(address)).member_list(
+                MemberListRequest(), timeout=_QUERY_TIMEOUT
+            )
         except OrbitError as error:
-            text = f"etcdserver: the new member has to run, and nothing answers at {address}: {error}"
+            text = f"etcdserver: the new member must be running, but {address} does not respond: {error}"
             raise GRPCError(Status.FAILED_PRECONDITION, text) from error
         assert answer.header is not None
         for member in answer.members:
             if member.id == answer.header.member_id:
                 return member
-        raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {address} does not say who it is")
+        raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {address} did not report its own name")
 
     async def member_remove(self, request: MemberRemoveRequest) -> MemberRemoveResponse:
-        """Take a member out."""
+        """Remove a member."""
 
         async def here() -> MemberRemoveResponse:
             node = self._find(request.id)
@@ -122,7 +128,7 @@ class ClusterService(Guarded, ClusterBase):
         )
 
     async def member_update(self, request: MemberUpdateRequest) -> MemberUpdateResponse:
-        """Have the others reach a member elsewhere."""
+        """Change a member's address."""
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberUpdateResponse:
@@ -134,7 +140,7 @@ class ClusterService(Guarded, ClusterBase):
         )
 
     async def member_promote(self, request: MemberPromoteRequest) -> MemberPromoteResponse:
-        """Give a learner its vote."""
+        """Promote a learner to a voter."""
 
         async def here() -> MemberPromoteResponse:
             node = self._find(request.id)
@@ -142,11 +148,13 @@ class ClusterService(Guarded, ClusterBase):
             if str(node) not in membership.learners:
                 raise GRPCError(*NOT_LEARNER)
             address = dict(membership.addresses).get(str(node), "")
-            await _changed(self._consensus.add_node(node, address, timeout=_PATIENCE))
+            await _changed(self._consensus.add_node(node, address, timeout=_CATCH_UP_TIMEOUT))
             return MemberPromoteResponse(header=self._header(), members=self._members.describe())
 
         return await self._route.lead(
-            here, lambda channel, options: ClusterStub(channel).member_promote(request, **options), timeout=_PATIENCE
+            here,
+            lambda channel, options: ClusterStub(channel).member_promote(request, **options),
+            timeout=_CATCH_UP_TIMEOUT,
         )
 
     def _find(self, number: int) -> NodeId:
@@ -157,7 +165,7 @@ class ClusterService(Guarded, ClusterBase):
 
 
 async def _changed(change: Awaitable[int]) -> None:
-    """Await a change of the members; one that is refused is not tried again."""
+    """Await a membership change, and map a rejection to an error that is not retried."""
     try:
         await change
     except ProposalDropped as error:
@@ -167,7 +175,7 @@ async def _changed(change: Awaitable[int]) -> None:
 
 
 def _address(urls: list[str]) -> str:
-    """Return the target that the URLs of a member stand for; we have one for each."""
+    """Return the target for a member's peer URLs, of which there must be exactly one."""
     if len(urls) != 1:
         raise GRPCError(*BAD_URLS)
     try:

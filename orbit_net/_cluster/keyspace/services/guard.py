@@ -27,10 +27,10 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 
 class Guard:
-    """Asks the ``authorize`` of a :class:`ClusterSecurity` about each call; without one, everybody may do everything.
+    """Checks each call with the ``authorize`` hook of the :class:`ClusterSecurity`, if there is one.
 
-    What another member has sent on was asked about there, if that is certain to be a member. A node whose Raft does
-    not run serves nothing, and no failure of storage or consensus ends a call with UNKNOWN.
+    A call forwarded by an authenticated member was already checked there. A node whose Raft is not running serves
+    nothing, and storage or consensus failures never surface as UNKNOWN.
     """
 
     def __init__(self, consensus: RaftConsensus) -> None:
@@ -41,7 +41,7 @@ class Guard:
     def around(
         self, handle: Callable[[ServerStream[Any, Any]], Awaitable[None]]
     ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
-        """Return what handles a call if it may be made, and else ends it with PERMISSION_DENIED."""
+        """Wrap a handler with the authorization check and the mapping of failures to statuses."""
 
         async def allowed(stream: ServerStream[Any, Any]) -> None:
             if self._gate.authorizes and not self._comes_from_member(stream):
@@ -55,7 +55,7 @@ class Guard:
                 raise GRPCError(*TIMED_OUT) from error
             except (StorageError, RaftError, InternalError, DecodeError) as error:
                 self._check_running()  # the driver has logged why it stopped
-                _log.error("%s failed", stream.method, exc_info=True)
+                _log.error("key space call %s failed", stream.method, exc_info=True)
                 raise GRPCError(Status.INTERNAL, f"etcdserver: internal error ({type(error).__name__})") from error
 
         return allowed

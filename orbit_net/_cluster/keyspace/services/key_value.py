@@ -1,4 +1,4 @@
-"""``etcdserverpb.KV``: keys are read and written."""
+"""The etcd service ``etcdserverpb.KV``, which reads and writes keys."""
 
 from __future__ import annotations
 
@@ -32,22 +32,24 @@ if TYPE_CHECKING:
     )
 
 
-_EXPOSED: Final = "they may read and write all keys, among which may be who the nodes are"
-_LARGEST: Final = 100_000
-"""Keys of an answer: as many as our clients take in one message, which is written in a tenth of a second."""
+_EXPOSED: Final = "they can read and write all keys, which may include the cluster directory"
+_MAX_KEYS: Final = 100_000
+"""Maximum keys in one response. Encoding this many takes about a tenth of a second."""
 
 
 class KeyValueService(Guarded, KvBase):
-    """Reads and writes ``keyspace``: linearizable, but for reads that are ``serializable``, which this node answers."""
+    """Serves key reads and writes. They are linearizable, except ``serializable`` reads, which are local."""
 
-    def __init__(self, guard: Guard, keyspace: Keyspace, route: LeaderRoute, members: MemberList, most: int) -> None:
+    def __init__(
+        self, guard: Guard, keyspace: Keyspace, route: LeaderRoute, members: MemberList, max_size: int
+    ) -> None:
         super().__init__(guard)
         self.exposed = None if guard.security is not None else _EXPOSED
-        """What a server warns of that strangers can reach."""
+        """The warning that a server logs if unauthenticated peers can reach this service."""
         self._keyspace = keyspace
         self._route = route
         self._members = members
-        self._most = most
+        self._max_size = max_size
 
     async def range(self, request: RangeRequest) -> RangeResponse:
         """Read keys."""
@@ -75,11 +77,11 @@ class KeyValueService(Guarded, KvBase):
         )
 
     async def txn(self, request: TxnRequest) -> TxnResponse:
-        """Compare and act in one step."""
+        """Run an atomic compare-and-execute transaction."""
         check_txn(request)
         operations = list(operations_of(request))
         if all(operation.request_range is not None for operation in operations):
-            # One that only compares says nothing of what it may see: the newest, then.
+            # A transaction with only comparisons has no ``serializable`` flag, so it is linearizable.
             ranges = [operation.request_range for operation in operations if operation.request_range is not None]
             if ranges and all(one.serializable for one in ranges):
                 await self._route.wait_consistent()
@@ -96,25 +98,25 @@ class KeyValueService(Guarded, KvBase):
         return await self._route.propose(request, lambda channel, options: KvStub(channel).txn(request, **options))
 
     async def compact(self, request: CompactionRequest) -> CompactionResponse:
-        """Forget what was before a revision."""
+        """Discard the history before a revision."""
         return await self._route.propose(request, lambda channel, options: KvStub(channel).compact(request, **options))
 
     def _check_size(self, request: RangeRequest) -> None:
-        """Refuse what would keep this node from everything else for so long that the others take it for lost."""
-        if request.range_end and not request.count_only and not 0 < request.limit <= _LARGEST:
+        """Reject a range so large that encoding it would stall this node past an election timeout."""
+        if request.range_end and not request.count_only and not 0 < request.limit <= _MAX_KEYS:
             count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
-            if count > _LARGEST:
-                text = f"etcdserver: {count} keys are too many for one answer; ask for at most {_LARGEST} by a limit"
+            if count > _MAX_KEYS:
+                text = f"etcdserver: {count} keys are too many for one response; set a limit of at most {_MAX_KEYS}"
                 raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
 
     def _check_deletion(self, request: DeleteRangeRequest) -> None:
         """Reject a deletion whose response would have more keys than that of a read may."""
         if request.prev_kv and request.range_end:
             count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
-            if count > _LARGEST:
-                text = f"etcdserver: {count} keys are too many for one answer; delete them without prev_kv"
+            if count > _MAX_KEYS:
+                text = f"etcdserver: {count} keys are too many for one response; delete them without prev_kv"
                 raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
 
     def _check_space(self) -> None:
-        if self._keyspace.versions.size > self._most:
+        if self._keyspace.versions.size > self._max_size:
             raise GRPCError(*NO_SPACE)

@@ -1,4 +1,4 @@
-"""``etcdserverpb.Lease``: keys live as long as somebody says that he does."""
+"""The etcd service ``etcdserverpb.Lease``, for keys that expire unless their lease is renewed."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ if TYPE_CHECKING:
     from orbit_net.server import ServerStream
 
 
-_LONGEST: Final = 9_000_000_000
-"""Seconds of a lease at most, as in etcd."""
+_MAX_TTL: Final = 9_000_000_000
+"""Maximum TTL of a lease in seconds, as in etcd."""
 
 
 class LeaseService(Guarded, LeaseBase):
-    """Grants, prolongs and ends leases; ``lessor`` has the clock, if this node leads."""
+    """Grants, renews, revokes and lists leases. On the leader, ``lessor`` tracks their expiry."""
 
     def __init__(
         self,
@@ -66,10 +66,10 @@ class LeaseService(Guarded, LeaseBase):
         self._random = random
 
     async def lease_grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
-        """Make a lease, with a number of its own if it is given none."""
-        if request.ttl > _LONGEST:
+        """Create a lease, with a random ID if the request has none."""
+        if request.ttl > _MAX_TTL:
             raise GRPCError(*LEASE_TOO_LONG)
-        # Here and not where it is applied: all nodes have to make the same lease.
+        # Choose the ID before proposing, because applying a command must be deterministic.
         number = request.id or 1 + self._random.getrandbits(62)
         request = LeaseGrantRequest(ttl=max(request.ttl, self._least), id=number)
         return await self._route.propose(
@@ -77,13 +77,13 @@ class LeaseService(Guarded, LeaseBase):
         )
 
     async def lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
-        """End a lease, and delete its keys."""
+        """Revoke a lease and delete its keys."""
         return await self._route.propose(
             request, lambda channel, options: LeaseStub(channel).lease_revoke(request, **options)
         )
 
     async def lease_keep_alive(self, stream: ServerStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
-        """Prolong leases, one after the other."""
+        """Renew a lease for each request on the stream."""
         with outside_stream_limit(stream):
             async for request in stream:
                 await stream.send_message(await self._keep_alive(request))
@@ -102,7 +102,7 @@ class LeaseService(Guarded, LeaseBase):
         return await self._route.lead(here, there)
 
     async def lease_time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
-        """Tell how long a lease has to live."""
+        """Return a lease's remaining TTL."""
 
         async def here() -> LeaseTimeToLiveResponse:
             remaining = await self._lessor.remaining(request.id)

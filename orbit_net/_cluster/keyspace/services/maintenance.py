@@ -1,4 +1,4 @@
-"""``etcdserverpb.Maintenance``: what those who run a member need."""
+"""The etcd service ``etcdserverpb.Maintenance``: status, snapshots, alarms and leadership transfer."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ if TYPE_CHECKING:
     from orbit_net.raft import RaftConsensus
 
 
-_HANDOVERS: Final = 5
-"""Tries to hand leadership over, each as long as an election timeout."""
+_TRANSFER_ATTEMPTS: Final = 5
+"""Attempts at a leadership transfer, each lasting up to an election timeout."""
 _VERSION: Final = "3.4.0"
-"""The etcd whose interface this is; clients refuse what is older than they know."""
+"""The etcd version to report. Clients reject servers that are too old."""
 
 
 class MaintenanceService(Guarded, MaintenanceBase):
-    """Tells how this member is, and what it holds; and has the leader hand over."""
+    """Serves a member's status, snapshot and alarms, and transfers leadership."""
 
     def __init__(
         self,
@@ -68,13 +68,13 @@ class MaintenanceService(Guarded, MaintenanceBase):
         self._keyspace = keyspace
         self._route = route
         self._members = members
-        self._most = max_size
+        self._max_size = max_size
 
     def _header(self) -> ResponseHeader:
         return self._members.header(self._keyspace.revision)
 
     async def status(self, request: StatusRequest) -> StatusResponse:
-        """Tell how this member is."""
+        """Return this member's Raft state and store size."""
         raft, size = self._consensus.status(), self._keyspace.versions.size
         return StatusResponse(
             header=self._header(),
@@ -90,24 +90,24 @@ class MaintenanceService(Guarded, MaintenanceBase):
         )
 
     async def move_leader(self, request: MoveLeaderRequest) -> MoveLeaderResponse:
-        """Have the leader hand over to another member."""
+        """Transfer leadership to another member."""
 
         async def here() -> MoveLeaderResponse:
             target = self._members.find(request.target_id)
             if target is None:
                 raise GRPCError(*BAD_TRANSFEREE)
             if target != self._consensus.node_id:
-                await self._hand_over(target)
+                await self._transfer(target)
             return MoveLeaderResponse(header=self._header())
 
         return await self._route.lead(
             here, lambda channel, options: MaintenanceStub(channel).move_leader(request, **options)
         )
 
-    async def _hand_over(self, target: NodeId) -> None:
-        """Hand over; on a busy machine an election timeout may be too short for that, so it is tried again."""
+    async def _transfer(self, target: NodeId) -> None:
+        """Transfer leadership, with retries, since one election timeout may be too short on a busy machine."""
         reason = None
-        for _ in range(_HANDOVERS):
+        for _ in range(_TRANSFER_ATTEMPTS):
             try:
                 await self._consensus.transfer_leadership(target)
             except ProposalDropped as error:
@@ -117,21 +117,21 @@ class MaintenanceService(Guarded, MaintenanceBase):
         raise GRPCError(*BAD_TRANSFEREE) from reason
 
     async def snapshot(self, request: SnapshotRequest) -> AsyncIterator[SnapshotResponse]:
-        """Send all that this member holds now; :func:`~orbit_net.keyspace.read_backup` reads it."""
+        """Stream a snapshot of this member's state, for :func:`~orbit_net.keyspace.read_backup`."""
         header = self._header()
         for piece in with_checksum(self._keyspace.snapshot_pieces()):
             yield SnapshotResponse(header=header, blob=piece)
             await checkpoint()
 
     async def defragment(self, request: DefragmentRequest) -> DefragmentResponse:
-        """Do nothing: there is no file that would become smaller."""
+        """Do nothing: there is no database file to defragment."""
         return DefragmentResponse(header=self._header())
 
     async def alarm(self, request: AlarmRequest) -> AlarmResponse:
-        """Tell that this member is full; the alarm ends by itself when keys are deleted and their past forgotten."""
+        """Report NOSPACE while the quota is exceeded. It clears by itself after deletion and compaction."""
         if request.action == AlarmRequestAlarmAction.ACTIVATE:
-            raise GRPCError(Status.UNIMPLEMENTED, "alarms are raised by what is wrong, and not by a request")
+            raise GRPCError(Status.UNIMPLEMENTED, "alarms cannot be activated by request")
         alarms = []
-        if self._keyspace.versions.size > self._most and request.alarm in (AlarmType.NONE, AlarmType.NOSPACE):
+        if self._keyspace.versions.size > self._max_size and request.alarm in (AlarmType.NONE, AlarmType.NOSPACE):
             alarms.append(AlarmMember(member_id=self._members.number, alarm=AlarmType.NOSPACE))
         return AlarmResponse(header=self._header(), alarms=alarms)

@@ -1,4 +1,4 @@
-"""``etcdserverpb.Watch``: what happens to keys is told."""
+"""The etcd service ``etcdserverpb.Watch``, which streams key changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
     from orbit_net._cluster.keyspace.core.watches import Watches
     from orbit_net._cluster.keyspace.forwarding import LeaderRoute
-    from orbit_net._cluster.keyspace.leader_watch import LeaderNews
+    from orbit_net._cluster.keyspace.leader_watch import LeaderWatch
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
     from orbit_net.proto.etcdserverpb import WatchRequest, WatchResponse
@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 
 
 class WatchService(Guarded, WatchBase):
-    """Tells what this node applies. With ``hasleader`` in its metadata, a call ends when the node has lost the leader.
+    """Streams the changes that this node applies.
 
-    Without that, the watches of a member that is cut off from the others are silent.
+    With ``hasleader`` in its metadata, a call fails when the node has no leader. Without it, the watches of a
+    partitioned member stay silent.
     """
 
     def __init__(
@@ -33,7 +34,7 @@ class WatchService(Guarded, WatchBase):
         watches: Watches,
         members: MemberList,
         route: LeaderRoute,
-        news: LeaderNews,
+        leader_watch: LeaderWatch,
         progress_interval: float,
     ) -> None:
         super().__init__(guard)
@@ -41,12 +42,12 @@ class WatchService(Guarded, WatchBase):
         self._watches = watches
         self._members = members
         self._route = route
-        self._news = news
+        self._leader_watch = leader_watch
         self._interval = progress_interval
 
     async def watch(self, stream: ServerStream[WatchRequest, WatchResponse]) -> None:
-        """Tell news until the client has enough."""
-        guards = [self._news.until_lost] if stream.metadata.get("hasleader") == "true" else []
+        """Serve a watch stream until the client ends it."""
+        guards = [self._leader_watch.until_lost] if stream.metadata.get("hasleader") == "true" else []
         watches = WatchStream(stream, self._keyspace, self._watches, self._members, self._route, self._interval)
         with outside_stream_limit(stream):
-            await watches.run(self._news.until_stopped, *guards)
+            await watches.run(self._leader_watch.until_stopped, *guards)

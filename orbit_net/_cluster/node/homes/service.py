@@ -79,7 +79,7 @@ class HomesService(HomesServiceBase):
         view, peer = view_from_proto(message), current_call().peer
         security = self._parts.config.security
         if security is not None and not security.proves(peer, view.node):
-            raise self._gate.refusal(peer, f"it is not certain that this is {view.node}")
+            raise self._gate.refusal(peer, f"the peer is not authenticated as {view.node}")
         return view
 
     async def exchange_views(self, request: HomesView) -> HomesView:
