@@ -1,4 +1,4 @@
-"""Actors over the wire: hosted, linked, routed and invoked."""
+"""Virtual actors: host them on a node, and invoke them from any node or client."""
 
 from importlib import import_module
 

@@ -1,4 +1,4 @@
-"""One living actor: its mailbox, and the task that runs its invocations one after the other."""
+"""An actor activation: the instance, its mailbox, and the task that runs its invocations one at a time."""
 
 from __future__ import annotations
 
@@ -33,14 +33,16 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.messaging")
 
-_LEASE: Final = "the node has lost its lease, and the method did not begin"
-_CUT: Final = InvocationFailure("the node stopped, or lost its lease, while the method ran", LOST)
-"""LOST and not undelivered: half of the method's work may be done."""
+_LEASE: Final = "the node lost its lease before the method started"
+_INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, while the method ran", LOST)
+"""Reported as LOST, not as undelivered, because the method may have had partial effects."""
 
 
 class Phase(Enum):
-    """ALIVE takes invocations and runs them; CLOSING runs what it has; LOST, when the lease of its node is over, begins
-    nothing more; GONE has left the table.
+    """The lifecycle of an activation.
+
+    ALIVE accepts and runs invocations. CLOSING drains the mailbox. LOST starts nothing more, because the node's lease
+    expired. GONE has been removed from the table.
     """
 
     ALIVE = "alive"
@@ -50,25 +52,25 @@ class Phase(Enum):
 
 
 class Activation:
-    """Runs one turn at a time, in the order of its mailbox.
+    """Runs one turn (method invocation) at a time, in mailbox order.
 
-    A turn that has begun runs to its end whoever is still there to hear of it: half a debit would be worse than a
-    debit that nobody sees. One whose caller has gone, or waits no more, before it began is not begun.
+    A started turn runs to completion even if its caller has gone, so that a caller cannot interrupt a state change. A
+    turn whose caller has gone or timed out before it started is skipped.
 
-    With a ``claim``, the actor lives as long as the claim's incarnation and no longer: whatever begins looks at that
-    first, and a result that comes later is not told, for the next activation may have begun without it.
+    With a ``claim``, the actor is valid only while the node's lease is. The lease is checked before each turn. A result
+    produced after it expired is discarded, because the next activation may have started without it.
     """
 
     __slots__ = (
         "_actor",
+        "_cancel_result",
         "_claim",
-        "_cut",
         "_life",
         "_mailbox",
+        "_reported",
         "_running",
         "_scope",
         "_settings",
-        "_told",
         "_type",
         "_work",
         "late",
@@ -97,28 +99,28 @@ class Activation:
         """Shared by all activations: the method or hook that each runs now and its start time, the oldest first."""
         self._scope: anyio.CancelScope | None = None
         """Around ``on_activate``, then around all turns until one is cancelled: a scope per turn would be slow."""
-        self._cut = _CUT
+        self._cancel_result = _INTERRUPTED
         self._mailbox = Mailbox()
         self._work = LoneSignal()
         self._actor: Any = None
-        self._told = False
+        self._reported = False
 
     @property
     def size(self) -> int:
-        """How many turns wait."""
+        """The number of queued turns."""
         return len(self._mailbox.turns) + len(self.late)
 
     @property
     def is_quiet(self) -> bool:
-        """Whether the actor lives and nobody has anything of it."""
+        """Whether the actor is active and has no running or queued turn."""
         return self.quiet_since is not None and self.phase is Phase.ALIVE
 
     def sweep(self) -> None:
-        """Make room of those who do not wait any more."""
+        """Drop queued turns whose callers have timed out or disconnected."""
         self._mailbox.sweep(anyio.current_time())
 
     def let_go(self) -> None:
-        """Keep no turn that nobody waits for and that has not begun: its stream has ended."""
+        """Drop queued turns whose caller's stream has ended."""
         self._mailbox.let_go()
         late, self.late[:] = self.late[:], [turn for turn in self.late if turn.reply_to.wanted]
         for turn in late:
@@ -126,14 +128,14 @@ class Activation:
                 dropped(turn.reply_to)
 
     def add(self, turn: Turn) -> None:
-        """Put a turn at the end; one that comes while the actor is closing waits for what comes after it."""
+        """Queue a turn. While the actor is closing, the turn is kept for the next activation."""
         if isinstance(turn.reply_to, Received):
             turn.reply_to.keeper = self
         if self.phase is Phase.LOST:
             turn.reply_to.answer(Failure(_LEASE))
             return
-        # An actor that closes writes its state in on_deactivate. What comes now is for its next life, here or
-        # elsewhere, which begins with that state; run in this life, its effect would be lost.
+        # A closing actor saves its state in on_deactivate. A turn that ran now could lose its effect, so it goes to the
+        # next activation, on this node or another.
         if self.phase is not Phase.ALIVE:
             self.late.append(turn)
             return
@@ -141,7 +143,7 @@ class Activation:
         self._work.set()
 
     def close(self) -> None:
-        """Finish what is in the mailbox, then deactivate; begin nothing more if the lease is over. Does not wait."""
+        """Start deactivation: drain the mailbox first, unless the lease has expired. Does not wait."""
         if not self._is_lost() and self.phase is Phase.ALIVE:
             self.phase = Phase.CLOSING
             self._work.set()
@@ -150,7 +152,7 @@ class Activation:
         """Cancel the running method or ``on_activate``, whose callers get ``failure``; return whether there was one."""
         if self._scope is None or self._scope.cancel_called or self not in self._running:
             return False
-        self._cut = failure
+        self._cancel_result = failure
         self._scope.cancel()
         return True
 
@@ -176,7 +178,7 @@ class Activation:
                 turn.reply_to.answer(failure)
 
     def _is_lost(self) -> bool:
-        """Whether the actor may not live any more, which is the end of all that has not begun."""
+        """Return whether the node's lease has expired; if so, fail all queued turns."""
         if self._claim is None or not self._claim.incarnation.is_over(anyio.current_time()):
             return False
         if self.phase in (Phase.ALIVE, Phase.CLOSING):
@@ -188,36 +190,37 @@ class Activation:
         return True
 
     async def run(self, release: Callable[[AddressableReference], Awaitable[None]]) -> None:
-        """Activate, run turns until closed, deactivate, and let go of the actor's place.
+        """Activate the actor, run turns until it is closed, deactivate it, and release its directory entry.
 
-        Raises only what goes through :func:`~orbit_net._base.aio.user_errors.reraise_fatal`: then the node stops.
+        Raises only the errors that :func:`~orbit_net._base.aio.user_errors.reraise_fatal` passes on; they stop the
+        node.
         """
         try:
             with self._life:
                 if await self._activate():
-                    self._tell(begins=True)
+                    self._emit_lifecycle(begins=True)
                     await self._serve()
-                    await self._last("on_deactivate", self._deactivate)
+                    await self._shutdown_step("on_deactivate", self._deactivate)
                     _log.debug("%s is deactivated", self.reference, extra={"actor": str(self.reference)})
-                await self._last("the release", partial(release, self.reference))
+                await self._shutdown_step("the release", partial(release, self.reference))
         except BaseException:
             self.abandon()
             raise
         finally:
             self.phase = Phase.GONE
-            if self._told:
-                self._tell(begins=False)
+            if self._reported:
+                self._emit_lifecycle(begins=False)
 
-    def _tell(self, *, begins: bool) -> None:
-        """Tell observers that the actor lives, and then that it is gone."""
+    def _emit_lifecycle(self, *, begins: bool) -> None:
+        """Report the activation or deactivation to observers."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import tell_life  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import emit_lifecycle  # noqa: PLC0415 - few observe
 
-            self._told = begins
-            tell_life(self.reference, begins=begins)
+            self._reported = begins
+            emit_lifecycle(self.reference, begins=begins)
 
     def abandon(self, reason: str = "the node stopped before the method began") -> None:
-        """Answer the turns that have not begun."""
+        """Fail all queued turns."""
         failure = Failure(reason)
         self._mailbox.empty(failure)
         for turn in self.late:
@@ -225,9 +228,9 @@ class Activation:
         self.late.clear()
 
     async def _activate(self) -> bool:
-        if self._is_lost() or not self._is_called():
+        if self._is_lost() or not self._has_valid_turn():
             return False
-        # Whoever is there when the hook invokes somebody.
+        # The callers of the queued turns also wait for any actor that the hook invokes.
         waiting = WaitChain(self.reference, self._mailbox.turns, self._claim)
         calling.set(waiting)
         try:
@@ -239,13 +242,13 @@ class Activation:
                     await hook()
                 if self._scope.cancelled_caught:
                     self.phase = Phase.CLOSING
-                    self._mailbox.empty(self._cut)
+                    self._mailbox.empty(self._cancel_result)
                     return False
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
             _log.error("activating %s failed", self.reference, exc_info=True)
-            # Who comes from now on waits for the next life, which tries the activation anew. Those who are here are
-            # told why there was none: to keep them would be to fail for them again and again.
+            # Later turns wait for the next activation attempt. The queued turns fail now; keeping them would retry the
+            # activation without end.
             self.phase = Phase.CLOSING
             what = f"activating {self.reference}"
             if isinstance(error, InvocationFailed):
@@ -260,8 +263,8 @@ class Activation:
         _log.debug("%s is activated", self.reference, extra={"actor": str(self.reference)})
         return True
 
-    def _is_called(self) -> bool:
-        """Whether the first of the mailbox can be run; those that cannot are refused, and bring nothing to life."""
+    def _has_valid_turn(self) -> bool:
+        """Reject leading turns with an unknown method or bad arguments; return whether a valid turn remains."""
         turns = self._mailbox.turns
         while turns:
             first = turns[0]
@@ -276,7 +279,7 @@ class Activation:
         return False
 
     async def _deactivate(self) -> None:
-        waiting = WaitChain(self.reference, (), self._claim)  # itself: its next life begins after this hook
+        waiting = WaitChain(self.reference, (), self._claim)  # the next activation waits for this hook
         calling.set(waiting)
         try:
             hook = getattr(self._actor, "on_deactivate", None)
@@ -287,9 +290,9 @@ class Activation:
             waiting.end()
             self._running.pop(self, None)
 
-    async def _last(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
-        """Do what is left to do, and take no longer than the settings say: nobody is told how it ends."""
-        # Whoever has lost its lease has nothing to release, and what it would write is older than what is there.
+    async def _shutdown_step(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
+        """Run a shutdown step with the deactivation timeout. Failures are logged, since no caller waits for it."""
+        # Without the lease there is nothing to release, and saving state could overwrite newer state.
         if self._is_lost():
             return
         with anyio.move_on_after(self._settings.deactivation) as scope:
@@ -305,7 +308,7 @@ class Activation:
     async def _serve(self) -> None:
         """Run turns until closed. After a cancelled turn the actor goes on, as after one that raised."""
         while True:
-            self._cut = _CUT
+            self._cancel_result = _INTERRUPTED
             with anyio.CancelScope() as self._scope:
                 await self._run_turns()
             if not self._scope.cancel_called:
@@ -316,7 +319,7 @@ class Activation:
         mailbox, turns = self._mailbox, self._mailbox.turns
         leased, current_time = self._claim is not None, current_backend().clock
         now = current_time()
-        # Whoever comes while nobody waits is not late: for that one turn the time is the one at which it became quiet.
+        # A turn that arrives at an idle actor cannot have expired, so the clock is not read again for it.
         while True:
             while not (leased and self._is_lost()):
                 turn = mailbox.take(now)
@@ -324,7 +327,7 @@ class Activation:
                     break
                 self._running[self] = turn.invocation.method, current_time()
                 await self._run_turn(turn)
-                if self._cut is not _CUT:
+                if self._cancel_result is not _INTERRUPTED:
                     return  # the method finished despite its cancellation, which must not hit the next one
                 if turns:
                     now = current_time()
@@ -347,11 +350,11 @@ class Activation:
         try:
             result = await self._result(turn)
             if self._claim is not None and self._is_lost():
-                result = _CUT
+                result = _INTERRUPTED
         finally:
             waiting.end()
             del self._running[self]
-            turn.reply_to.answer(self._cut if result is None else result)
+            turn.reply_to.answer(self._cancel_result if result is None else result)
             if report is not None:
                 report.end("value" if isinstance(result, InvocationValue) else "failure")
 
@@ -359,10 +362,10 @@ class Activation:
         method = turn.invocation.method
         returned = False
         try:
-            # Read here and not when it came: what waits is text, which takes a tenth of the memory.
+            # Arguments are parsed here, not on arrival: queued JSON text takes a tenth of the memory.
             positional, named = turn.arguments or self._type.bind(turn.invocation)
             value = await getattr(self._actor, method)(*positional, **named)
-            # From here on it has run. A caller that is told so looks at the value, and does not try the method again.
+            # From here on, an error must say that the method did run, so that the caller does not retry it.
             returned = True
             return InvocationValue(write_json(value))
         except InvocationFailed as error:
@@ -384,5 +387,5 @@ def _platform_of(error: InvocationFailed) -> str:
 
 
 def _json_text(error: BaseException) -> str:
-    """Return what json says of a value; what a value's own code says may be private."""
+    """Return the JSON encoder's message, but only the type of other errors, whose text may be confidential."""
     return str(error) if type(error) in (TypeError, ValueError) else type(error).__name__

@@ -1,4 +1,4 @@
-"""The actors of one node: types, activations, and the end of those that nobody calls."""
+"""The actor host of one node: registered types, activations, their quota and idle deactivation."""
 
 from __future__ import annotations
 
@@ -37,18 +37,18 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 
 _SEEN: Final = 16
-"""Actors that are looked at for one that is quiet: enough to find one, and no more work however many there are."""
+"""Activations examined per eviction, which bounds the work regardless of their total number."""
 
 _SPARE: Final = 8
-"""When less than this part of a node's actors is free, the clients' quiet ones make room for everybody's."""
+"""When less than 1/8 of a node's capacity is free, clients' idle activations are evicted."""
 
 
 class ActivationQuota:
-    """Counts them by client. Nobody may fill a node by calling one actor after the other.
+    """A per-client quota on activations, so that one client cannot fill a node.
 
-    A client may have as many as there is room for others beside them. From then on its quiet ones go for its new ones,
-    and with twice as many as there is room for it gets none. ``has_room`` says whether the node may have another one
-    beside so many. What nodes ask for themselves is not counted.
+    A client may hold as many activations as there is free capacity. Beyond that, each new one evicts an idle one of
+    that client, and at twice the free capacity it is rejected. ``has_room(n)`` returns whether the node can hold more
+    than ``n``. Activations requested by nodes are not counted.
     """
 
     def __init__(self, has_room: Callable[[int], bool]) -> None:
@@ -56,7 +56,7 @@ class ActivationQuota:
         self._of: dict[str, OrderedDict[Activation, None]] = {}
 
     def admit(self, client: str | None, active: int) -> bool:
-        """Whether an actor may be activated for a client, or a node (None), beside the ``active`` ones."""
+        """Return whether a client, or a node (None), may add an activation to the ``active`` ones."""
         mine = self._of.get(client) if client is not None else None
         if mine is not None and not self._has_room(active + len(mine)):
             _dismiss(mine)
@@ -66,52 +66,54 @@ class ActivationQuota:
         return True
 
     def enter(self, client: str, activation: Activation) -> None:
-        """Count an actor that was activated for a client."""
+        """Charge an activation to a client."""
         self._of.setdefault(client, OrderedDict())[activation] = None
 
     def leave(self, client: str, activation: Activation) -> None:
-        """Count one less."""
+        """Release a client's activation."""
         mine = self._of[client]
         del mine[activation]
         if not mine:
             del self._of[client]
 
     def count(self, client: str) -> int:
-        """Return how many actors live because of a client."""
+        """Return the number of activations charged to a client."""
         return len(self._of.get(client, ()))
 
     def __repr__(self) -> str:
-        return f"<Guests: {sum(map(len, self._of.values()))} actors of {len(self._of)} clients>"
+        return f"<ActivationQuota: {sum(map(len, self._of.values()))} actors of {len(self._of)} clients>"
 
 
-def _dismiss(guests: OrderedDict[Activation, None]) -> None:
-    """Deactivate the one of the oldest few that was not called for longest, if one of them is quiet."""
-    seen = list(islice(guests, _SEEN))
+def _dismiss(activations: OrderedDict[Activation, None]) -> None:
+    """Deactivate the longest-idle activation among the oldest few, if any of them is idle."""
+    seen = list(islice(activations, _SEEN))
     for activation in seen:
-        guests.move_to_end(activation)  # others are looked at next time
+        activations.move_to_end(activation)  # examine others next time
     quiet = [(activation.quiet_since, index) for index, activation in enumerate(seen) if activation.is_quiet]
     if quiet:
         seen[min(quiet)[1]].close()
 
 
 _PART: Final = 2_048
-"""Actors that are looked at in one turn of the event loop, to see whether they are idle: 0.1 ms."""
+"""Activations that the idle sweep examines per event loop iteration, which takes about 0.1 ms."""
 _LEAVING: Final = 128
-"""For so many of them counts one that leaves, which takes 25 µs: 16 in one turn."""
+"""The cost of one deactivation in those units, so that there are 16 per iteration."""
 
 
 @set_module("orbit_net.messaging")
 class ActorServer(Openable):
-    """Runs the actors of registered types: activated at their first invocation, one invocation of one actor at a time.
+    """Hosts actors: activates each on its first invocation, and runs its invocations one at a time.
 
-    Actors run side by side. An actor is **not re-entrant**: while one of its methods waits for another actor, its next
-    invocation waits too. A call that comes back to an actor which waits for it would therefore never end; it is refused
-    at once, here or on the node that it comes from.
+    Different actors run concurrently. An actor is **not re-entrant**: while one of its methods awaits, its next
+    invocation waits. A call chain that returns to a waiting actor would deadlock, so it is rejected immediately.
 
-    ``release`` is awaited when an actor was deactivated, before anything can activate it again; ``redeliver`` takes
-    what arrived for it meanwhile; ``has_room`` says whether there may be another one beside so many, whatever the
-    settings allow. Needs ``async with``, which owns the actors' tasks; leaving the block cancels them:
-    call :meth:`drain` before to let them finish.
+    Use it with ``async with``. Exiting cancels the actors' tasks; call :meth:`drain` first to let them finish.
+
+    Args:
+        settings: Limits and timeouts.
+        release: Awaited after an actor's deactivation, before it can be activated again.
+        redeliver: Receives the invocations that arrived during a deactivation.
+        has_room: An additional capacity check, called with the number of active actors.
     """
 
     def __init__(
@@ -133,7 +135,7 @@ class ActorServer(Openable):
         self._leaving = Signal()
         self._all_leave = False
         self._may_have = has_room
-        self._guests = ActivationQuota(self._has_room)
+        self._quota = ActivationQuota(self._has_room)
 
     def register(
         self,
@@ -142,24 +144,25 @@ class ActorServer(Openable):
         name: str | None = None,
         factory: Callable[[AddressableReference], Any] | None = None,
     ) -> None:
-        """Host actors of a class under ``name`` (default: the class's), made by ``factory`` (default: the class).
+        """Register an actor class under ``name``, by default the class name.
 
-        Either is called with the actor's reference. ``async def on_activate(self)`` and ``on_deactivate(self)`` are
-        called where the class has them. Raises :class:`ConfigurationError` for a name that is taken.
+        ``factory``, by default the class, is called with the actor's reference. The optional hooks ``async def
+        on_activate(self)`` and ``on_deactivate(self)`` run around each activation. Raises :class:`ConfigurationError`
+        if the name is taken.
         """
         name = actor_class.__name__ if name is None else name
         if name in self._types:
-            raise ConfigurationError(f"the actor type {name!r} is registered already")
+            raise ConfigurationError(f"the actor type {name!r} is already registered")
         self._types[name] = ActorType(actor_class, name, factory)
 
     @property
     def addressable_types(self) -> tuple[str, ...]:
-        """The registered types."""
+        """The names of the registered actor types."""
         return tuple(self._types)
 
     @property
     def active(self) -> tuple[AddressableReference, ...]:
-        """The actors that are activated now."""
+        """The references of the currently active actors."""
         return tuple(self._activations)
 
     def __len__(self) -> int:
@@ -167,43 +170,43 @@ class ActorServer(Openable):
 
     @property
     def full(self) -> bool:
-        """Whether there are as many as the settings allow."""
+        """Whether ``max_actors`` is reached."""
         return len(self._activations) >= self.settings.max_actors
 
     def _has_room(self, active: int) -> bool:
         return active < self.settings.max_actors and (self._may_have is None or self._may_have(active))
 
     def hosts(self, reference: AddressableReference) -> bool:
-        """Whether the actor is activated here, or being deactivated."""
+        """Return whether an actor is active here, or being deactivated."""
         return reference in self._activations
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Take invocations."""
+        """Start accepting invocations."""
         await self._tasks.open()
         self._tasks.start_soon(self._sweep)
         self._tasks.start_soon(self._watch_turns)
         return self
 
     async def aclose(self) -> None:
-        """Deactivate every actor at once; what was not begun is refused."""
+        """Cancel all actors immediately, and fail the invocations that have not started."""
         try:
             await self._tasks.close()
         finally:
-            for activation in self._activations.values():  # a task that is cancelled before it begins never runs
+            for activation in self._activations.values():  # a task that is cancelled before it starts never runs
                 activation.abandon()
 
     async def drain(self) -> None:
-        """Let every actor finish its mailbox and deactivate it. Cancellation leaves them closing."""
-        # More than once: what came for an actor while it closed may have brought it back to life.
+        """Let every actor finish its mailbox, and deactivate it. After a cancellation they keep closing."""
+        # Loop, because an invocation that arrives during a deactivation can activate the actor again.
         while self._activations:
             self.deactivate_all()
             await self._emptied.wait()
 
     def deactivate_all(self) -> None:
-        """Have every actor finish its mailbox and go; one whose lease is over begins nothing more. Does not wait."""
-        # Those at work at once, for they may have lost the right to it. The others have nothing to begin.
+        """Start deactivating every actor once its mailbox is empty. One whose lease is lost starts no further turn."""
+        # Close busy actors now, since they may have lost their lease. The sweep closes the idle ones in batches.
         for activation in self._activations.values():
             if activation.quiet_since is None:
                 activation.close()
@@ -211,13 +214,13 @@ class ActorServer(Openable):
         self._leaving.set()
 
     def deactivate(self, reference: AddressableReference) -> None:
-        """Have one actor finish its mailbox and go; no effect on one that is not activated. Does not wait."""
+        """Start deactivating one actor once its mailbox is empty. Does nothing if it is not active."""
         activation = self._activations.get(reference)
         if activation is not None:
             activation.close()
 
     async def _sweep(self) -> None:
-        """Deactivate what was quiet for the idle time; it is looked for four times in that time."""
+        """Deactivate idle actors, checking four times per idle period."""
         idle = self.settings.idle
         while True:
             with anyio.move_on_after(idle / 4):
@@ -228,11 +231,11 @@ class ActorServer(Openable):
             await self._dismiss(before)
 
     async def _dismiss(self, before: float) -> None:
-        """Deactivate those that are quiet since ``before``, or all with infinity: a few in each turn of the loop."""
-        # 20,000 actors that leave in one turn keep everybody else waiting for half a second.
+        """Deactivate the actors that are idle since ``before``, or with infinity all, yielding between batches."""
+        # Deactivating 20,000 actors in one iteration would block the event loop for half a second.
         work, left = 0, deque(self._activations.values())
         while left:
-            # Taken out, or all that have gone would be freed with the list: in one turn again.
+            # Pop each one, so that they are not all freed together with the list.
             activation = left.popleft()
             work += 1
             quiet_since = activation.quiet_since
@@ -298,19 +301,17 @@ class ActorServer(Openable):
     def submit(
         self, invocation: Invocation, reply_to: ReplyTo = MISSING, claim: ActorClaim | None = None, **old: ReplyTo
     ) -> None:
-        """Have an invocation run and answered. Never blocks.
+        """Queue an invocation, activating its actor under ``claim`` if needed. Never blocks.
 
-        An actor that is activated for it lives by ``claim``; by none it lives until it is deactivated.
-
-        Answers with :class:`InvocationFailure` what can never succeed (unknown type or method, bad arguments, a call
-        that waits for itself), and with :class:`Failure` what did not reach the actor for want of room.
+        ``reply_to`` gets the result. A permanent error (unknown type or method, invalid arguments, a re-entrant call)
+        is an :class:`InvocationFailure`; a retryable rejection for lack of capacity is a :class:`Failure`.
         """
         if old or reply_to is MISSING:
             reply_to = take_renamed("ActorServer.submit", "asker", "reply_to", reply_to, old)
         reference = invocation.reference
         actor_type = self._types.get(reference.addressable_type)
         if actor_type is None:
-            reason = f"the actor type {reference.addressable_type!r} is not known here"
+            reason = f"the actor type {reference.addressable_type!r} is not registered on this node"
             _refuse(invocation, reply_to, refusal(reason))
             return
         if not actor_type.has(invocation.method):
@@ -323,11 +324,11 @@ class ActorServer(Openable):
         if isinstance(activation, Failure):
             _refuse(invocation, reply_to, activation)
             return
-        most = self.settings.max_mailbox
-        if activation.size >= most:
+        limit = self.settings.max_mailbox
+        if activation.size >= limit:
             activation.sweep()
-        if activation.size >= most:
-            reason = f"{activation.size} invocations wait for {reference}; there is no room for more"
+        if activation.size >= limit:
+            reason = f"the mailbox of {reference} is full ({activation.size} invocations, actors.max_mailbox)"
             _refuse(invocation, reply_to, Failure(reason, full=True))
             return
         activation.add(Turn(invocation, reply_to))
@@ -335,36 +336,36 @@ class ActorServer(Openable):
     def _activate(
         self, reference: AddressableReference, actor_type: ActorType, reply_to: ReplyTo, claim: ActorClaim | None
     ) -> Activation | Failure:
-        """Begin an actor's life; return why it cannot begin, if it cannot."""
+        """Start an activation, or return why that is not possible."""
         if not self._tasks.opened:
             raise ConfigurationError("the actors are not running: use 'async with' on them first")
         if not self._tasks.running or self._tasks.interrupted:
-            return Failure("the actors do not run any more")
+            return Failure("the actor server has stopped")
         client = reply_to.client if isinstance(reply_to, Received) else None
-        admitted = self._guests.admit(client, len(self._activations))
+        admitted = self._quota.admit(client, len(self._activations))
         if self.full or not admitted:
-            of = "" if admitted else f", {self._guests.count(client or '')} of them for {client}"
-            reason = f"{len(self._activations)} actors are active{of}; there is no room for more"
+            of = "" if admitted else f", {self._quota.count(client or '')} of them for {client}"
+            reason = f"no capacity for another actor: {len(self._activations)} are active{of}"
             return Failure(reason, full=True)
         activation = self._activations[reference] = Activation(
             reference, actor_type, self.settings, claim, self._running
         )
         if client is not None:
-            self._guests.enter(client, activation)
+            self._quota.enter(client, activation)
         with free():  # the actor outlives the call that activates it
-            self._tasks.start_soon(self._live, activation, client)
+            self._tasks.start_soon(self._run_activation, activation, client)
         return activation
 
-    async def _live(self, activation: Activation, client: str | None) -> None:
+    async def _run_activation(self, activation: Activation, client: str | None) -> None:
         try:
             await activation.run(self._release)
         finally:
             if client is not None:
-                self._guests.leave(client, activation)
+                self._quota.leave(client, activation)
             del self._activations[activation.reference]
             if not self._activations:
                 self._emptied.set()
-        # After the place was given up: whoever is asked now, this node or another, may activate the actor again.
+        # Only after the release, so that this or another node can activate the actor again.
         for turn in activation.late:
             self._redeliver(turn.invocation, turn.reply_to)
 
@@ -374,12 +375,12 @@ class ActorServer(Openable):
 
 
 async def _nothing(reference: AddressableReference) -> None:
-    """Let go of nothing."""
+    """The default ``release`` hook, which does nothing."""
 
 
 def _refuse(invocation: Invocation, reply_to: ReplyTo, answer: Failure | InvocationFailure) -> None:
     reply_to.answer(answer)
     if observed.actors is not None:
-        from orbit_net._cluster.actors.actor_stats import tell_refusal  # noqa: PLC0415 - few observe
+        from orbit_net._cluster.actors.actor_stats import emit_rejection  # noqa: PLC0415 - loaded only when observed
 
-        tell_refusal(invocation, answer)
+        emit_rejection(invocation, answer)

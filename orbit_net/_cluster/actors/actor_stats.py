@@ -1,4 +1,4 @@
-"""What observers are told of actors and their invocations. Loaded only where there are some."""
+"""Emits the observer events of actors and invocations. Imported only when there is an observer."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class InvocationReport:
-    """Tells that an invocation begins, and then once how it has ended."""
+    """Emits ``InvocationStarted`` when it is created, and ``InvocationEnded`` from :meth:`end`."""
 
     __slots__ = ("_audience", "_began", "_number", "_side", "_what")
 
@@ -51,13 +51,13 @@ class InvocationReport:
         audience.tell(InvocationStarted(self._number, side, *self._what, fields))
 
     def end(self, outcome: str) -> None:
-        """Tell the end."""
+        """Emit the invocation's outcome."""
         seconds = anyio.current_time() - self._began
         self._audience.tell(InvocationEnded(self._number, self._side, *self._what, seconds, outcome))
 
 
 async def reported(invocation: Invocation, ask: Callable[[Invocation], Awaitable[str]]) -> str:
-    """Invoke by ``ask`` with what observers add, and tell of the beginning and the end."""
+    """Run ``ask(invocation)`` with the observers' trace context, and emit its start and end."""
     audience = observed.actors
     if audience is None:
         return await ask(invocation)
@@ -75,7 +75,7 @@ async def reported(invocation: Invocation, ask: Callable[[Invocation], Awaitable
 
 
 async def searched(invocation: Invocation, search: Callable[[], Awaitable[Found]]) -> Found:
-    """Look for the actor of an invocation by ``search``, and tell of the beginning and the end."""
+    """Run the directory lookup ``search``, and emit its start and end."""
     audience = observed.directory
     if audience is None:
         return await search()
@@ -92,26 +92,26 @@ async def searched(invocation: Invocation, search: Callable[[], Awaitable[Found]
         audience.tell(SearchEnded(number, invocation.reference, anyio.current_time() - began, outcome))
 
 
-def tell_retry(invocation: Invocation, attempts: int, reason: OrbitError) -> None:
-    """Tell that an invocation was asked ``attempts`` times and is asked again."""
+def emit_retry(invocation: Invocation, attempts: int, reason: OrbitError) -> None:
+    """Emit that an invocation is retried after ``attempts`` attempts."""
     if observed.actors is not None:
         observed.actors.tell(InvocationRetried(invocation.reference, invocation.method, attempts, str(reason)))
 
 
-def tell_life(reference: AddressableReference, *, begins: bool) -> None:
-    """Tell that an actor is activated, or gone."""
+def emit_lifecycle(reference: AddressableReference, *, begins: bool) -> None:
+    """Emit that an actor was activated or deactivated."""
     if observed.actors is not None:
         observed.actors.tell(ActorActivated(reference) if begins else ActorDeactivated(reference))
 
 
-def tell_refusal(invocation: Invocation, answer: Failure | InvocationFailure) -> None:
-    """Tell that an invocation is answered without being run."""
+def emit_rejection(invocation: Invocation, answer: Failure | InvocationFailure) -> None:
+    """Emit that an invocation was rejected without running."""
     if observed.actors is not None:
         observed.actors.tell(InvocationRefused(invocation.reference, invocation.method, answer.description))
 
 
-def tell_reroute(invocation: Invocation, node: NodeId, target: NodeId) -> None:
-    """Tell that an invocation is sent on from ``node`` to ``target``."""
+def emit_reroute(invocation: Invocation, node: NodeId, target: NodeId) -> None:
+    """Emit that ``node`` forwards an invocation to ``target``."""
     if observed.actors is not None:
         facts = invocation.reference, invocation.method, str(node), str(target), invocation.context
         observed.actors.tell(InvocationRerouted(*facts))

@@ -1,4 +1,4 @@
-"""What an actor class offers: its async methods, their arguments in JSON, and which may run twice."""
+"""Actor classes: discovery of their methods, binding of JSON arguments, and the ``idempotent`` marker."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ _PLACED: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
 
 class MethodParameters:
-    """An ``async def`` of an actor's class; its ``signature`` has self."""
+    """The parameters of one actor method, for fast argument checks. ``signature`` includes self."""
 
-    __slots__ = ("_known", "_least", "_most", "_needed", "function", "signature")
+    __slots__ = ("_known", "_max_positional", "_min_positional", "_needed", "function", "signature")
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.signature = inspect.signature(function)
@@ -39,40 +39,39 @@ class MethodParameters:
         placed = [one for one in parameters if one.kind in _PLACED]
         named = [one for one in parameters if one.kind in _NAMED]
         kinds = {one.kind for one in self.signature.parameters.values()}
-        self._least = sum(one.default is one.empty for one in placed)
-        self._most = inf if Parameter.VAR_POSITIONAL in kinds else len(placed)
+        self._min_positional = sum(one.default is one.empty for one in placed)
+        self._max_positional = inf if Parameter.VAR_POSITIONAL in kinds else len(placed)
         if any(one.kind is Parameter.KEYWORD_ONLY and one.default is one.empty for one in parameters):
-            self._most = -1  # nothing fits by position alone
+            self._max_positional = -1  # a required keyword-only parameter: no positional call fits
         self._needed = {one.name for one in (*placed, *named) if one.default is one.empty}
         self._known = {one.name for one in named}
 
     @classmethod
     def of(cls, function: Any) -> MethodParameters | None:
-        """Return that of a function, which keeps it; None for what is no ``async def``."""
-        # The function itself: a table would keep the classes of all that it has seen. A decorator copies what a
-        # function has to the one that it makes of it, so whose it is has to be looked at.
+        """Return the cached parameters of a function, or None if it is not ``async def``."""
+        # Cache on the function, since a table would keep classes alive. Decorators copy attributes, so check the owner.
         kept: MethodParameters | None = getattr(function, _KEPT, None)
         if kept is not None and kept.function is function:
             return kept
         if not inspect.iscoroutinefunction(function):
             return None
         made = cls(function)
-        with suppress(AttributeError, TypeError):  # an object that is called like a function, and takes no attributes
+        with suppress(AttributeError, TypeError):  # a callable object that takes no attributes
             setattr(function, _KEPT, made)
         return made
 
     def has(self, named: Mapping[str, Any]) -> bool:
-        """Whether arguments by name are all that a call needs, each for a parameter of its name."""
+        """Return whether the named arguments cover all required parameters, and no unknown ones."""
         return self._needed <= named.keys() <= self._known
 
     def check(self, positional: Collection[Any], named: Mapping[str, Any]) -> None:
-        """Raise :class:`TypeError` for arguments that do not fit; those of a call are all of one kind."""
+        """Raise :class:`TypeError` if the arguments do not fit. They are either all positional or all named."""
         if named:
             if self.has(named):
                 return
-        elif self._least <= len(positional) <= self._most:
+        elif self._min_positional <= len(positional) <= self._max_positional:
             return
-        # It may still fit, by ``**named`` for instance. Otherwise this knows what is wrong.
+        # The slow path handles ``**kwargs`` and produces the error message.
         self.signature.bind(None, *positional, **named)
 
     def __repr__(self) -> str:
@@ -83,9 +82,9 @@ _WRAPPED: Final = {"value", "type_name"}
 
 
 def unwrap(given: Any) -> Any:
-    """Return the values of a list in which each is ``{"value": …, "type_name": "dynamic"}``.
+    """Unwrap a list of Orbit-RS arguments, each ``{"value": …, "type_name": "dynamic"}``.
 
-    Anything that is not of this very shape stays: what is wrong with it, its actor says.
+    Any other value is returned unchanged.
     """
     wrapped = isinstance(given, list) and all(map(_is_wrapped, given))
     return [one["value"] for one in given] if wrapped else given
@@ -96,9 +95,9 @@ def _is_wrapped(argument: Any) -> bool:
 
 
 def in_order(invocation: Invocation) -> Invocation:
-    """Return the invocation with its arguments in an array, in the order of the method's parameters.
+    """Convert an invocation's named arguments to an array in parameter order, for a peer that requires that.
 
-    Raises :class:`ConfigurationError` where that order is not known, or JSON has no form for a default that is needed.
+    Raises :class:`ConfigurationError` if the order is unknown, or a needed default is not JSON-serialisable.
     """
     if not invocation.arguments.startswith("{"):
         return invocation
@@ -107,7 +106,7 @@ def in_order(invocation: Invocation) -> Invocation:
         return replace(invocation, arguments=write_json(_ordered(invocation, named) if named else []))
     except (TypeError, ValueError) as error:
         what = f"{invocation.reference}.{invocation.method}"
-        raise ConfigurationError(f"the arguments of {what} cannot be put in order: {error}") from error
+        raise ConfigurationError(f"cannot convert the arguments of {what} to positional ones: {error}") from error
 
 
 def _ordered(invocation: Invocation, named: dict[str, Any]) -> list[Any]:
@@ -125,18 +124,17 @@ def _ordered(invocation: Invocation, named: dict[str, Any]) -> list[Any]:
             "no parameter have no order"
         )
     bound.apply_defaults()
-    # Defaults stand only where a gap would be. Behind the last argument that was given they are left to the node that
-    # runs the method, whose class may be a newer one.
+    # Fill in defaults only for gaps. Trailing ones are left to the receiver, whose class may be newer.
     names = [name for name, one in signature.parameters.items() if one.kind is not inspect.Parameter.VAR_POSITIONAL]
     return [bound.arguments[name] for name in names[1 : names.index(given[-1]) + 1]]
 
 
 def unwrapped(invocation: Invocation) -> Invocation:
-    """Return the invocation with plain arguments where :func:`unwrap` finds others.
+    """Return the invocation with :func:`unwrap` applied to its arguments.
 
-    For what is sent on, or given to a user's function; an actor's arguments are unwrapped when they are read.
+    This is for forwarding and for user callbacks. A local actor's arguments are unwrapped when they are bound.
     """
-    # A look at the text, which is cheap: only the few that may be wrapped are parsed once more.
+    # A cheap substring test avoids parsing most invocations twice.
     if '"dynamic"' not in invocation.arguments:
         return invocation
     try:
@@ -156,7 +154,7 @@ _marked: Final[WeakKeyDictionary[type, frozenset[str]]] = WeakKeyDictionary()
 
 
 def idempotent(function: Function) -> Function:
-    """Mark an actor's method: running it twice does no harm, so it is sent again when its connection is lost.
+    """Mark an actor method as safe to run twice, so that it is retried if its connection is lost.
 
     Example::
 
@@ -169,7 +167,7 @@ def idempotent(function: Function) -> Function:
 
 
 def idempotent_methods(actor_class: type) -> frozenset[str]:
-    """Return the names of the methods that are marked in a class, as they were when it was first asked about."""
+    """Return the names of a class's idempotent methods. The result is cached per class."""
     found = _marked.get(actor_class)
     if found is None:
         members = inspect.getmembers(actor_class)
@@ -178,10 +176,9 @@ def idempotent_methods(actor_class: type) -> frozenset[str]:
 
 
 class ActorType:
-    """One registered type. Its methods are the public ``async def`` of the class, the two hooks left out.
+    """A registered actor type. Its methods are the class's public ``async def`` methods, except the two hooks.
 
-    Raises :class:`ConfigurationError` for a class without any, and for a public method that is not ``async def`` or
-    takes no ``self``.
+    Raises :class:`ConfigurationError` if there are none, or if a public method is not ``async def`` or lacks ``self``.
     """
 
     def __init__(
@@ -194,17 +191,17 @@ class ActorType:
             raise ConfigurationError(f"the actor type {name!r} has no public async method")
 
     def has(self, method: str) -> bool:
-        """Whether actors of the type have a method that may be invoked."""
+        """Return whether the type has an invocable method of this name."""
         return method in self._methods
 
     def lacks(self, method: str) -> str:
-        """Say that there is no such method, and which there are."""
+        """Return the error message for an unknown method, with the list of known ones."""
         return f"there is no method {method!r}; {self.name} has {', '.join(sorted(self._methods))}"
 
     def bind(self, invocation: Invocation) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
-        """Return the positional and the named arguments of a call, which is sure to fit the method.
+        """Parse and validate an invocation's arguments, and return the positional and the named ones.
 
-        Raises :class:`InvocationFailed` for an unknown method, broken JSON, and arguments that do not fit.
+        Raises :class:`InvocationFailed` for an unknown method, invalid JSON, or arguments that do not fit.
         """
         method, arguments = invocation.method, invocation.arguments
         found = self._methods.get(method)
@@ -223,8 +220,7 @@ class ActorType:
         else:
             raise self._refusal(method, "the arguments must be a JSON object or array")
         try:
-            # Tried here and not left to the call: a TypeError of that may come from inside the method too, and would be
-            # the actor's fault and not the caller's.
+            # Check before calling: a TypeError from the call itself could come from inside the method.
             found.check(positional, named)
         except TypeError as error:
             raise self._refusal(method, f"the arguments do not fit: {error}") from None
@@ -248,11 +244,11 @@ def _methods_of(actor_class: type) -> dict[str, MethodParameters]:
         if name.startswith("_") or name in _HOOKS or not (bound or inspect.isfunction(raw)):
             continue
         if isinstance(raw, classmethod) and not inspect.iscoroutinefunction(member):
-            continue  # another way of making one, which nobody can take for something to invoke
+            continue  # an alternative constructor
         if bound or not inspect.iscoroutinefunction(member):
             raise ConfigurationError(
-                f"{where} is {_kind_of(raw)}, and what actors are asked for is 'async def {name}(self, ...)'; "
-                "name it with an underscore if nobody invokes it"
+                f"{where} is {_kind_of(raw)}, but an actor method must be 'async def {name}(self, ...)'; "
+                "start its name with an underscore if it is not invoked remotely"
             )
         methods[name] = _parameters(where, member)
     return methods
@@ -271,5 +267,5 @@ def _parameters(where: str, member: Callable[..., Any]) -> MethodParameters:
     try:
         method.signature.bind_partial(None)
     except TypeError:
-        raise ConfigurationError(f"{where} has no place for self") from None
+        raise ConfigurationError(f"{where} has no parameter for self") from None
     return method

@@ -1,7 +1,7 @@
-"""How a node tells the others of a static directory that it leaves, and how they make sure that it does.
+"""Status announcements between the nodes of a static directory, and their verification.
 
-Orbit's messages have no word for it, so the status travels as metadata of ``GetConnectionInfo``, which a peer that does
-not know of it ignores.
+Orbit's messages have no field for a status, so it is sent as metadata of ``GetConnectionInfo``, which other
+implementations ignore.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ _NODE: Final = "orbit-node"
 _STATUS: Final = "orbit-node-status"
 
 _PAUSE: Final = 0.1
-"""Seconds between two questions to one node, however often somebody says something of it: each is a connection."""
-_AT_ONCE: Final = 10
-"""Questions that may follow each other without one: a node that leaves says two things."""
+"""Minimum average seconds between status queries to one node. Each opens a connection."""
+_BURST: Final = 10
+"""Queries allowed in a burst. A node that shuts down announces twice."""
 
 _REFUSALS: Final = (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED)
-"""How a node answers that does not say what it is."""
+"""Statuses with which a running node rejects a status query."""
 
 _log = logging.getLogger("orbit_net.messaging")
 
@@ -49,9 +49,9 @@ async def announce(
     timeout: float,
     channels: ChannelFactory,
 ) -> None:
-    """Tell every node that has to be told; one that does not answer within ``timeout`` seconds is left out."""
+    """Announce a status to the directory's other nodes, skipping any that do not respond within ``timeout``."""
 
-    async def tell(other: NodeId) -> None:
+    async def notify(other: NodeId) -> None:
         try:
             async with channels.make(await directory.resolve_node(other)) as channel:
                 await ConnectionServiceStub(channel).get_connection_info(
@@ -61,30 +61,29 @@ async def announce(
                 )
         except BaseException as error:  # noqa: BLE001 - a directory or an interceptor may raise anything
             error = contained(error, other, _log)
-            _log.warning("%s was not told that %s is %s: %s", other, node_id, status.name, error)
+            _log.warning("failed to notify %s that %s is %s: %s", other, node_id, status.name, error)
 
     others = directory.others()
     if others:
-        await gather(tell, [(other,) for other in others])
+        await gather(notify, [(other,) for other in others])
 
 
 def announcement(metadata: Metadata) -> tuple[NodeId, NodeStatus] | None:
-    """Return what a call says of a node, or None; what a later version may say is not understood, and does no harm."""
+    """Return the node and status that a call announces, or None. Unknown statuses are ignored."""
     name, status = metadata.get(_NODE), metadata.get(_STATUS)
     if not (isinstance(name, str) and isinstance(status, str) and status in NodeStatus.__members__):
         return None
     try:
         return NodeId.parse(name), NodeStatus[status]
     except ConfigurationError as error:
-        _log.debug("a node told its status and not its name: %s", error)
+        _log.debug("ignoring a status announcement with an invalid node ID: %s", error)
         return None
 
 
 class Inquiry:
-    """Asks a node itself for its status, where anybody may have said something of it.
+    """Verifies an unauthenticated announcement by querying the named node for its status.
 
-    Whoever says that a node leaves has it looked at, at the address that the directory has, and no more: so nobody can
-    talk the nodes of a cluster out of each other.
+    The query goes to the node's address in the directory, so a forged announcement cannot remove a node.
     """
 
     def __init__(self, directory: Lookup, channels: ChannelFactory, tasks: Tasks, timeout: float) -> None:
@@ -97,11 +96,11 @@ class Inquiry:
         self._due: dict[NodeId, float] = {}
 
     async def look(self, node_id: NodeId) -> None:
-        """Return when the directory knows what the node says of itself, asked after this call, or that it is silent."""
+        """Query a node's status and update the directory. Concurrent callers share the next query."""
         answered = self._next.setdefault(node_id, anyio.Event())
         if node_id not in self._asking:
             self._asking.add(node_id)
-            with free():  # others may wait for the same answer
+            with free():  # other callers may wait for the same query
                 self._tasks.start_soon(self._ask, node_id)
         await answered.wait()
 
@@ -122,12 +121,12 @@ class Inquiry:
                     event.set()
 
     async def _pause(self, node_id: NodeId) -> None:
-        """Wait where the node was asked too often (the generic cell rate algorithm, ITU-T I.371)."""
+        """Rate limit the queries to one node (the generic cell rate algorithm, ITU-T I.371)."""
         now = anyio.current_time()
         due = max(now, self._due.get(node_id, now))
         self._due[node_id] = due + _PAUSE
-        if due - now > _AT_ONCE * _PAUSE:
-            await anyio.sleep(due - now - _AT_ONCE * _PAUSE)
+        if due - now > _BURST * _PAUSE:
+            await anyio.sleep(due - now - _BURST * _PAUSE)
 
     async def _status_of(self, node_id: NodeId) -> NodeStatus | None:
         try:
@@ -138,10 +137,10 @@ class Inquiry:
                         return NodeStatusConverter.from_proto(info.status)
         except BaseException as error:  # noqa: BLE001 - a directory or an interceptor may raise anything
             error = contained(error, node_id, _log)
-            # Whoever refuses is there. If it leaves, its next stream ends by that.
+            # A node that rejects the query is running. If it shuts down, its stream will show that.
             if isinstance(error, RpcError) and error.status in _REFUSALS:
                 return NodeStatus.ACTIVE
-            _log.debug("%s was said to leave, and does not answer: %s", node_id, error)
+            _log.debug("failed to verify the announced status of %s: %s", node_id, error)
         return None
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Who waits for what a task does: the chain of actors that an invocation must not come back to."""
+"""Call chain tracking, which detects an invocation that would re-enter a waiting actor."""
 
 from __future__ import annotations
 
@@ -17,26 +17,26 @@ if TYPE_CHECKING:
 
 
 _MAX_TEXT: Final = 16_384
-"""Characters of all callers that an invocation names."""
+"""Maximum total characters of the callers that an invocation lists."""
 
 
 class WaitingTurn(Protocol):
-    """One invocation that an actor runs, or that waits for its activation."""
+    """An invocation that an actor is running, or that waits for the actor's activation."""
 
     @property
     def callers(self) -> Iterable[AddressableReference]:
-        """The actors on other nodes that wait for it; none once nobody waits any more."""
+        """The remote actors that wait for it. Empty once the caller has given up."""
 
     @property
     def caller(self) -> WaitChain | None:
-        """What waits for it on this node; None once nothing waits any more."""
+        """The local call chain that waits for it, or None."""
 
 
 class WaitChain:
-    """An actor at its turn, or in one of its hooks, and whoever waits for that.
+    """A node of the call chain: an actor in a turn or hook, and the invocations that wait for it.
 
-    The chain belongs to what is waited for. It is looked at when somebody invokes: a caller whose time is up has left
-    it, and with the end of the turn or hook it is empty, whatever tasks were started in it.
+    It is evaluated lazily, at each nested invocation. A caller that has timed out drops out of it, and it is empty once
+    the turn ends, even for tasks that the turn started.
     """
 
     __slots__ = ("asked", "claim", "over", "reference")
@@ -47,20 +47,17 @@ class WaitChain:
         self.reference = reference
         self.asked = asked
         self.claim = claim
-        """By what right the actor runs here, where the directory knows of rights."""
+        """The activation's claim, if the directory has leases."""
         self.over = False
 
     def end(self) -> None:
-        """Nobody waits any more."""
+        """Mark the turn or hook as finished."""
         self.over = True
         self.asked = ()
 
     def chain(self) -> Iterator[AddressableReference]:
-        """Yield every actor that waits now, the nearest first."""
-        #     Order 7 ──invokes──▶ Stock 3 ──invokes──▶ Audit ──invokes──▶ Order 7
-        #
-        # Order 7 takes its next invocation when Stock 3 has answered, which waits for Audit. Nobody would ever go on. A
-        # tree and no list, because an actor that is being activated works for all who are in its mailbox.
+        """Yield every actor that is currently waiting, nearest first."""
+        # A tree, not a list, because an activation runs on behalf of all invocations in its mailbox.
         stack, seen = [self], set()
         while stack:
             waiting = stack.pop()
@@ -78,16 +75,16 @@ class WaitChain:
 
 
 calling: Final[ContextVar[WaitChain | None]] = ContextVar("orbit_net_calling", default=None)
-"""The actor that this task works for, if it works for one."""
+"""The actor on whose behalf the current task runs, if any."""
 
 
 def chain_of(waiting: WaitChain) -> tuple[AddressableReference, ...]:
-    """Return the nearest of the actors that wait, as many as an invocation may name to another node."""
+    """Return the nearest waiting actors, as many as an invocation may list."""
     chain: dict[AddressableReference, None] = {}
     room = _MAX_TEXT
     for reference in waiting.chain():
         room -= len(reference.addressable_type) + len(str(reference.key))
-        # A circle that is longer than this is not seen, and ends by the time of its calls.
+        # A longer cycle is not detected, and ends by timeout.
         if len(chain) == MAX_CALLERS or room < 0:
             break
         chain[reference] = None
@@ -95,13 +92,13 @@ def chain_of(waiting: WaitChain) -> tuple[AddressableReference, ...]:
 
 
 def comes_back(reference: AddressableReference) -> str:
-    """Return why an invocation of this actor is refused."""
-    return f"{reference} waits for this call itself; actors are not re-entrant"
+    """Return the error message for a re-entrant call to this actor."""
+    return f"{reference} is itself waiting for this call; actors are not re-entrant"
 
 
 @contextmanager
 def free() -> Iterator[None]:
-    """Start tasks in this block that nobody waits for: they outlive the call that starts them."""
+    """Start tasks in this block without the current call chain and deadline, so that they outlive the call."""
     token = calling.set(None)
     try:
         with detached():

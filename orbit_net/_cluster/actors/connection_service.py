@@ -1,4 +1,4 @@
-"""``orbit.shared.ConnectionService``: a node's identity, and the stream that carries actor invocations."""
+"""The gRPC service ``orbit.shared.ConnectionService``: a node's identity, and the stream of actor invocations."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
-"""Runs one invocation and returns its value as JSON; raises :class:`InvocationFailed` to say why it has none."""
+"""A function that runs one invocation and returns its result as JSON, or raises :class:`InvocationFailed`."""
 
 _log = logging.getLogger("orbit_net.messaging")
 
@@ -49,18 +49,20 @@ _EXPOSED: Final = "they may invoke any actor"
 
 @set_module("orbit_net.messaging")
 class OrbitConnectionService(ConnectionServiceBase):
-    """Answers who this node is, and hands each invocation of a stream to ``invoke``.
+    """Orbit's connection service: reports this node's ID, and passes each invocation of a stream to ``invoke``.
 
-    Invocations of one stream run side by side, ``max_in_flight`` at the most; above that the stream is not read, so the
-    peer's window closes. Each is answered under its ``message_id``, in whatever order they end: with the value, if it
-    has at most ``max_message`` bytes (under gRPC's usual 4 MiB, for a larger one would end the stream at the asking
-    node), or with ``invocation_response_error``. Whatever else ``invoke`` raises is logged and ends that invocation,
-    and only its type is told; KeyboardInterrupt and SystemExit leave the server's block. An
-    :class:`~orbit_net.messaging.ActorNode` has one of these as its ``service``, which routes as well.
+    Invocations run concurrently and are answered in any order, by ``message_id``. An unexpected exception is logged,
+    and the caller gets only its type; KeyboardInterrupt and SystemExit propagate. The ``service`` of an
+    :class:`~orbit_net.messaging.ActorNode` is one of these that also routes.
 
-    ``max_message`` is the limit of an invocation's arguments as well; with its answer, each counts among the
-    ``max_unanswered`` bytes that all peers together may ask at once (:class:`Budget`).
-    ``security`` says who may invoke what, and whose names are believed.
+    Args:
+        node_id: This node's ID.
+        invoke: Runs one invocation.
+        max_in_flight: Maximum concurrent invocations per stream. Beyond it, reading pauses (backpressure).
+        max_message: Maximum bytes of the arguments and of the result. The default is below gRPC's usual 4 MiB, since an
+            oversized message would end the whole stream.
+        max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together.
+        security: Authenticates nodes and authorizes invocations.
     """
 
     def __init__(
@@ -76,7 +78,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
         self.exposed = None if security is not None else _EXPOSED
-        """What strangers may do, for the warning of a server that they reach; None where somebody has said it."""
+        """The warning that a server logs if unauthenticated peers can reach this service, or None."""
         self._node_id = node_id
         self._invoke = invoke
         self._gate = MemberGate(node_id, self._knows, security)
@@ -84,19 +86,19 @@ class OrbitConnectionService(ConnectionServiceBase):
         self._budget = Budget(max_unanswered)
         self._max_in_flight = max_in_flight
         self._max_message = max_message
-        self._sessions: dict[Session, None] = {}  # a set that keeps the order
+        self._sessions: dict[Session, None] = {}  # an ordered set
         self._finishing = False
 
     def _knows(self, node_id: NodeId) -> bool:
-        # Whoever invokes by itself has no list of nodes, and treats all alike.
+        # A standalone service has no member list, and treats all peers as clients.
         return False
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
-        """Answer with this node's id."""
+        """Return this node's ID."""
         return ConnectionInfoResponseProto(node_id=NodeIdConverter.to_proto(self._node_id))
 
     async def open_stream(self, stream: ServerStream[MessageProto, MessageProto]) -> None:
-        """Serve one peer until it ends its side and everything is answered."""
+        """Serve one peer's stream until it half-closes and all its invocations are answered."""
         async with TaskOwner("a stream") as tasks:
 
             def receive(message: WireMessage, received: Received) -> None:
@@ -119,24 +121,23 @@ class OrbitConnectionService(ConnectionServiceBase):
             max_message=self._max_message,
         )
         stream.on_drain(session.finish)
-        # A peer that opens first and sends later waits for the headers before its first message: tonic's clients do.
+        # Some clients, such as tonic's, wait for the response headers before they send their first message.
         await stream.send_initial_metadata(metadata=None if stream.headers_sent else {DRAINED: INTRODUCES})
         if self._finishing:
             session.finish()
         self._sessions[session] = None
         try:
             await session.run()
-            # Only now: a connection that is closed under the stream has trailers too, and they must not say that what
-            # was not answered was never read.
+            # Set this only after a clean finish: it assures the peer that unanswered messages were never read.
             stream.trailing_metadata = {DRAINED: "drained"}
         finally:
             self._sessions.pop(session, None)
 
     def finish(self) -> None:
-        """Have every stream, and those still to come, end once what was read is answered. Does not wait.
+        """End every current and future stream once its received invocations are answered. Does not wait.
 
-        What a peer sends from now on is not carried out: it is refused while answers are owed, and of the rest, which
-        is not read, a trailer says so.
+        Further invocations do not run. They are rejected while responses are pending, and a trailer marks the rest as
+        unread.
         """
         self._finishing = True
         for session in list(self._sessions):
@@ -148,7 +149,7 @@ class OrbitConnectionService(ConnectionServiceBase):
                 invocation = unwrapped(invocation)
             value: object = await self._invoke(InvocationConverter.to_proto(invocation))
             if not isinstance(value, str):
-                raise TypeError(f"the value of an invocation is JSON in a str, not {type(value).__name__}")
+                raise TypeError(f"invoke must return JSON as a str, not {type(value).__name__}")
             received.answer(InvocationValue(value))
         except InvocationFailed as error:
             received.answer(refusal(error.reason))
@@ -162,12 +163,12 @@ class OrbitConnectionService(ConnectionServiceBase):
 
 
 def answer_about(node_id: NodeId, message: WireMessage, received: Received) -> None:
-    """Answer a message that is no invocation: who this node is, or nothing where the message is itself an answer."""
+    """Respond to a message that is not an invocation: an info request gets the node ID, and a response is ignored."""
     if isinstance(message.content, InfoRequest):
         received.answer(InfoResponse(node_id))
         return
     if not isinstance(message.content, (Failure, InfoResponse, InvocationFailure, InvocationValue)):
-        received.answer(Failure("the message cannot be answered"))
+        received.answer(Failure("unsupported message type"))
         return
-    _log.debug("an answer without a question came to %s", node_id)
+    _log.debug("%s received a response without a request", node_id)
     received.answer(None)

@@ -1,4 +1,4 @@
-"""What a method of an actor may know of the activation that it runs in."""
+"""The activation context that an actor's methods can query: its reference and fencing token."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.messaging")
 class CurrentInvocation:
-    """The actor that runs, and by what right; the same for its hooks, and for tasks that its methods have started.
+    """The context of the running actor. It is the same in its hooks and in tasks that its methods start.
 
-    Example: a store that keeps the ``fence`` beside the state refuses an activation that others have replaced::
+    Example: a store that keeps the ``fence`` with the state rejects writes from a superseded activation::
 
         fence = current_invocation().fence
         saved = await database.execute(
             "UPDATE accounts SET total = ?, fence = ? WHERE key = ? AND fence <= ?", total, fence, key, fence
         )
         if not saved:
-            raise InvocationFailed("this account lives elsewhere by now")
+            raise InvocationFailed("this account has moved to another node")
     """
 
     __slots__ = ("_claim", "reference")
@@ -37,15 +37,15 @@ class CurrentInvocation:
 
     @property
     def fence(self) -> int:
-        """A number that is larger in each activation of the actor than in all before, on whatever node.
+        """The fencing token, which is greater in each activation of the actor than in all earlier ones, on any node.
 
-        0 where the directory has no leases, so that nothing tells one activation from the next.
+        It is 0 if the directory has no leases.
         """
         return 0 if self._claim is None else self._claim.fence
 
     @property
     def lost(self) -> bool:
-        """Whether another node may run the actor by now, because this one has lost its lease."""
+        """Whether this node has lost its lease, so that another node may be running the actor."""
         return self._claim is not None and self._claim.incarnation.is_over(anyio.current_time())
 
     def __repr__(self) -> str:
@@ -53,8 +53,8 @@ class CurrentInvocation:
 
 
 def current_invocation() -> CurrentInvocation:
-    """Return what the running method of an actor may know. Raises :class:`ConfigurationError` outside of actors."""
+    """Return the context of the running actor. Raises :class:`ConfigurationError` outside an actor."""
     waiting = calling.get()
     if waiting is None:
-        raise ConfigurationError("current_invocation() is for the methods of actors, and for what they await")
+        raise ConfigurationError("current_invocation() can be called only inside an actor's methods and hooks")
     return CurrentInvocation(waiting.reference, waiting.claim)

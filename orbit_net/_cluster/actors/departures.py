@@ -1,4 +1,4 @@
-"""The nodes that have left, and how it is found out that they are back."""
+"""Polling of the nodes that have left a static directory, to detect their return."""
 
 from __future__ import annotations
 
@@ -21,11 +21,10 @@ if TYPE_CHECKING:
 
 
 class Departures:
-    """Asks each node that has left whether it is back, until it says so or belongs to the cluster no more.
+    """Polls each departed node until it is active again or no longer listed.
 
-    A node that comes back tells those on its own list, and nobody else does: a client is on none, and a node that is
-    away itself at that moment misses it. Where nodes live under leases the directory knows better, and this has nothing
-    to do. ``backoff`` has the times between two questions to one node.
+    A returning node announces itself only to the running nodes on its own list, so clients and restarting nodes miss
+    that. A directory with leases needs no polling. ``backoff`` gives the delays between queries.
     """
 
     def __init__(
@@ -39,19 +38,19 @@ class Departures:
         self._away: dict[NodeId, anyio.Event] = {}
 
     def see(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Take notice of what another node is now. Does not wait."""
+        """Record another node's new status. Does not wait."""
         if status is NodeStatus.ACTIVE:
             back = self._away.pop(node_id, None)
             if back is not None:
                 back.set()
         elif node_id not in self._away and not self._directory.leased and self._directory.knows(node_id):
             self._away[node_id] = anyio.Event()
-            with free():  # it may be an invocation that has found it out
+            with free():  # the caller may be an invocation
                 self._tasks.start_soon(self._ask_until_back, node_id, self._away[node_id])
 
     async def _ask_until_back(self, node_id: NodeId, back: anyio.Event) -> None:
-        for questions in count(1):
-            with anyio.move_on_after(self._backoff.delay(questions, self._random)):
+        for attempt in count(1):
+            with anyio.move_on_after(self._backoff.delay(attempt, self._random)):
                 await back.wait()
             if back.is_set():
                 return

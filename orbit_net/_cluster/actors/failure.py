@@ -1,4 +1,4 @@
-"""What the caller of an invocation is told of a failure."""
+"""Construction of the error responses that an invocation's caller receives."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import anyio
 from orbit_net._cluster.actors.reply_to import PLATFORM
 from orbit_net.model import InvocationFailure
 
-_LONGEST: Final = 8_192
-"""Characters of a reason that are told: a larger message than a link takes would end the stream of all the others."""
+_MAX_REASON: Final = 8_192
+"""Maximum characters of an error reason. An oversized message would end the whole stream."""
 
 
 def refusal(reason: object, platform: str = PLATFORM) -> InvocationFailure:
-    """Return the answer that an actor was reached and did not succeed, for this reason."""
-    text = reason if isinstance(reason, str) else f"the reason is {type(reason).__name__} and no text"
-    if len(text) > _LONGEST:
-        text = f"{text[:_LONGEST]}… ({len(text)} characters)"
+    """Return the failure response with this reason, truncated if necessary."""
+    text = reason if isinstance(reason, str) else f"the reason is a {type(reason).__name__}, not a string"
+    if len(text) > _MAX_REASON:
+        text = f"{text[:_MAX_REASON]}… ({len(text)} characters)"
     return InvocationFailure(text, platform)
 
 
 def failure_of(what: str, error: BaseException) -> InvocationFailure:
-    """Return the same for what a user's code has raised: its kind is told and not its text, which may be private."""
+    """Return the failure response for an exception of user code. It has only the type; the message may be private."""
     if isinstance(error, anyio.get_cancelled_exc_class()):
         return refusal(f"{what} was cancelled by its own code")
-    return refusal(f"{what} failed with {type(error).__name__}; the log of its node says why")
+    return refusal(f"{what} failed with {type(error).__name__}; see the log of its node")

@@ -1,9 +1,8 @@
-"""The bytes of most messages of the actor stream: invocations and their values, written and read at once.
+"""A fast-path codec for the commonest actor stream messages: plain invocations and their results.
 
-Such a message consists of nine of protobuf's. To make them only to take them apart again took a third of the time of an
-invocation. They are all laid out alike: each field once and in its place, lengths in their shortest form. Here is that
-form and nothing else; whatever is laid out in another way goes the long way, through the messages of protobuf, and what
-comes of it is the same (``tests/cluster/actors/test_wire_message.py`` compares the two).
+One such message nests nine protobuf messages, and building them dominates its cost. This codec handles only the
+canonical layout: each field once, in order, with minimal lengths. Anything else uses the general codec, with the same
+result (``tests/cluster/actors/test_wire_message.py`` compares the two).
 """
 
 from __future__ import annotations
@@ -39,17 +38,17 @@ _REQUEST, _RESPONSE, _VALUE = 0x22, 0x2A, 0x0A
 _REFERENCE, _METHOD, _ARGUMENTS, _REROUTED = 0x0A, 0x12, 0x1A, b"\x20\x01"
 
 _SHORT_KEY: Final = 64
-"""Characters of a key that is remembered."""
+"""Maximum length of a key whose encoding is cached."""
 
 
 class _OtherFormError(Exception):
-    """The message is laid out in another way; it may be right or wrong."""
+    """The message is not in the canonical layout. It may still be valid."""
 
 
 # --- writing ---------------------------------------------------------------------------------------
 
 _SHORT: Final = {tag: lengths(tag) for tag in (_REFERENCE, _METHOD, _ARGUMENTS, _CONTENT, _RESPONSE)}
-"""What stands before a value of less than 128 bytes, by tag and length."""
+"""The encoded tag and length of each value shorter than 128 bytes."""
 
 
 def written_short(
@@ -62,9 +61,9 @@ def written_short(
     lease: int,
     client: str,
 ) -> bytes | None:
-    """Return the bytes of a message, or None if it goes the long way.
+    """Encode a message, or return None if it needs the general codec.
 
-    Raises :class:`ValueError` for text that protobuf cannot carry.
+    Raises :class:`ValueError` for text that protobuf cannot encode.
     """
     if isinstance(content, Invocation) and not (content.callers or content.declined or content.context):
         body = _field(_REQUEST, _invocation(content))
@@ -73,7 +72,7 @@ def written_short(
         body = _field(_RESPONSE, _field(_VALUE, value) if value else b"")
     else:
         return None
-    data = [b"\x08" + _varint(message_id) if message_id else b"", _way(source, target), _field(_CONTENT, body)]
+    data = [b"\x08" + _varint(message_id) if message_id else b"", _route_fields(source, target), _field(_CONTENT, body)]
     if attempts:
         data += b"\x28", _varint(attempts)
     if timeout_ms:
@@ -92,7 +91,7 @@ def _field(tag: int, data: bytes) -> bytes:
 
 
 def _varint(value: int) -> bytes:
-    # The numbers of questions, and milliseconds, have two or three bytes.
+    # Message IDs and timeouts usually take two or three bytes.
     if 16_383 < value < 2_097_152:
         return bytes((value & 127 | 128, value >> 7 & 127 | 128, value >> 14))
     if 127 < value < 16_384:
@@ -103,7 +102,7 @@ def _varint(value: int) -> bytes:
 def _invocation(content: Invocation) -> bytes:
     reference, arguments = content.reference, content.arguments.encode()
     key = reference.key
-    # A long name is not worth its place.
+    # Do not cache long keys.
     name = _name.__wrapped__ if isinstance(key, StringKey) and len(key.key) > _SHORT_KEY else _name
     data = name(reference) + _field(_METHOD, content.method.encode())
     if arguments:
@@ -115,8 +114,8 @@ def _invocation(content: Invocation) -> bytes:
 
 
 def read_short(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, int, int, int, str] | None:
-    """Return what :func:`written_short` takes, or None for a message that goes the long way, be it right or wrong."""
-    # Slices and numbers may run over the end, which is seen at the end.
+    """Decode a message into the arguments of :func:`written_short`, or return None if it needs the general codec."""
+    # Reads may overrun the data; that is checked at the end.
     try:
         return _message(data)
     except (_OtherFormError, IndexError, ValueError, OrbitError):
@@ -183,7 +182,7 @@ def _request(data: bytes, at: int, end: int) -> Invocation:
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
-    """Return the number at a place, which is none below zero, and where it ends."""
+    """Return the non-negative varint at ``at``, and the offset after it."""
     first = data[at]
     if first < 128:
         return first, at + 1
@@ -200,7 +199,7 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _span(data: bytes, at: int, tag: int) -> tuple[int, int]:
-    """Return where the value of a field begins and ends that is to stand at a place."""
+    """Return the start and end of the value of the field at ``at``, which must have ``tag``."""
     if data[at] != tag:
         raise _OtherFormError
     size = data[at + 1]
@@ -212,12 +211,12 @@ def _span(data: bytes, at: int, tag: int) -> tuple[int, int]:
 
 # --- names -----------------------------------------------------------------------------------------
 
-# The same few come again and again, and are made once. What is long is not kept, so that nobody fills the memory.
+# The same few names recur, so they are cached. Long ones are not, which bounds the memory.
 
 
 @lru_cache(1_024)
-def _way(source: NodeId | None, target: Target | None) -> bytes:
-    """Return the fields that name nodes."""
+def _route_fields(source: NodeId | None, target: Target | None) -> bytes:
+    """Encode the source and target fields."""
     proto = MessageProto(
         source=None if source is None else NodeIdConverter.to_proto(source),
         target=None if target is None else MessageTargetConverter.to_proto(target),
@@ -227,7 +226,7 @@ def _way(source: NodeId | None, target: Target | None) -> bytes:
 
 @lru_cache(4_096)
 def _name(reference: AddressableReference) -> bytes:
-    """Return the field that names an actor."""
+    """Encode the actor reference field."""
     proto = AddressableReferenceConverter.to_proto(reference)
     return _field(_REFERENCE, _CODEC.encode(proto, AddressableReferenceProto))
 

@@ -1,4 +1,4 @@
-"""How a link asks a peer who it is, and what has been learnt of peers that do not say."""
+"""The handshake by which a link verifies its peer's node ID, and the cache of peers that do not support it."""
 
 from __future__ import annotations
 
@@ -21,34 +21,34 @@ if TYPE_CHECKING:
 
 
 DRAINED: Final = "orbit-stream"
-"""The trailer by which a node says that it has answered every message that it read from the stream."""
+"""The trailer by which a node confirms that it has answered every message that it read from the stream."""
 
 STAYS: Final = "orbit-node-stays"
 """A trailer beside that one: the node keeps its actors, so peers must not place them elsewhere."""
 
 INTRODUCES: Final = "introduces"
-"""The value of the same name in the headers of a stream: the node will say who it is, however busy it is."""
+"""That key's value in the response headers, which announces that the node will answer the handshake."""
 
-_GREETING: Final = 0
-"""The number of the greeting's message; those of a link's questions begin at 1."""
+_HANDSHAKE_ID: Final = 0
+"""The message ID of the handshake. A link's requests start at 1."""
 
-_MOST: Final = 4_096
-"""Strangers that are remembered. One that is forgotten is asked again, and waited for once more: half a second."""
+_CACHE_SIZE: Final = 4_096
+"""Size of the cache of peers without a handshake. An evicted one costs another ``greeting_wait``."""
 
-_LONGEST: Final = 1e9
-"""Seconds of time for an answer that are told: a peer cannot count to infinity."""
+_MAX_TIMEOUT: Final = 1e9
+"""Maximum timeout in seconds that is sent to a peer, in place of infinity."""
 
 
 class Strangers:
-    """The peers, by node and address, that were asked who they are and did not say; the oldest are forgotten."""
+    """An LRU set of the peers, by node and address, that did not answer the handshake."""
 
     __slots__ = ("_known",)
 
     def __init__(self) -> None:
-        self._known: BoundedDict[tuple[NodeId | None, str], None] = BoundedDict(_MOST)
+        self._known: BoundedDict[tuple[NodeId | None, str], None] = BoundedDict(_CACHE_SIZE)
 
     def note(self, peer: NodeId | None, target: str, *, strange: bool) -> None:
-        """Remember what a peer did."""
+        """Record whether a peer has failed to identify itself."""
         if strange:
             self._known[peer, target] = None
         else:
@@ -62,7 +62,7 @@ class Strangers:
 
 
 class Handshake:
-    """Greets the ``peer`` at ``target`` in each stream of a link; ``strange`` tells that it did not say who it is."""
+    """Runs the handshake on each stream of a link. ``strange`` is true if the peer did not identify itself."""
 
     def __init__(
         self, source: NodeId, peer: NodeId | None, target: str, settings: LinkSettings, strangers: Strangers
@@ -70,26 +70,26 @@ class Handshake:
         self._source = source
         self._peer = peer
         self._target = target
-        self._manner = settings.greetings.get(peer, settings.greeting) if peer is not None else settings.greeting
+        self._mode = settings.greetings.get(peer, settings.greeting) if peer is not None else settings.greeting
         self._wait = settings.greeting_wait
         self._strangers = strangers
         self.strange = False
 
     async def greet(self, stream: ClientStream[MessageProto, MessageProto]) -> None:
-        """Ask the peer who it is: its answer shows that the stream is open, and that it leads where it should.
+        """Request the peer's node ID, which shows that the stream is open and reaches the right node.
 
-        Raises :class:`ConnectError`. May wait without end for a peer that says nothing at all.
+        Raises :class:`ConnectError`. The caller must apply a timeout.
         """
-        self.strange = self._manner == "skipped"
+        self.strange = self._mode == "skipped"
         if self.strange:
             await stream.send_request()
             return
-        await stream.send_message(MessageConverter.to_proto(Message(_GREETING, InfoRequest(), self._source)))
-        if self._manner == "required" or await self._introduces(stream):
+        await stream.send_message(MessageConverter.to_proto(Message(_HANDSHAKE_ID, InfoRequest(), self._source)))
+        if self._mode == "required" or await self._introduces(stream):
             self._on_answer(await stream.recv_message())
             return
-        # One version of Orbit-RS drops the question. The headers have shown that somebody is there; what a peer did
-        # not say in the last stream it is not waited for in this, and if it does after all, :meth:`late` hears it.
+        # One version of Orbit-RS ignores the request. Do not wait again for a peer that ignored it before; :meth:`late`
+        # handles a response that arrives after all.
         if (self._peer, self._target) in self._strangers:
             self.strange = True
             return
@@ -107,15 +107,15 @@ class Handshake:
         content = None if answer is None else MessageConverter.from_proto(answer).content
         if isinstance(content, InfoResponse):
             self._check(content)
-        # The other version sends every message back with one attempt more, this one too.
-        elif isinstance(content, InfoRequest) and self._manner == "tried":
+        # The other version echoes every message.
+        elif isinstance(content, InfoRequest) and self._mode == "tried":
             self._note(strange=True)
         else:
-            raise ConnectError(f"{self._peer or self._target} did not say who it is")
+            raise ConnectError(f"{self._peer or self._target} did not identify itself")
 
     def _check(self, info: InfoResponse) -> None:
         if self._peer is not None and info.node_id != self._peer:
-            raise ConnectError(f"at {self._target} is {info.node_id}, not {self._peer}")
+            raise ConnectError(f"expected the node {self._peer} at {self._target}, found {info.node_id}")
         self._note(strange=False)
 
     def _note(self, *, strange: bool) -> None:
@@ -123,11 +123,11 @@ class Handshake:
         self._strangers.note(self._peer, self._target, strange=strange)
 
     def late(self, message: WireMessage | MessageProto) -> None:
-        """Hear a message that answers no question of the link: it may be what was not waited for any more.
+        """Handle a message that matches no pending request, which may be a late handshake response.
 
-        Raises :class:`ConnectError` when it shows that the peer is another.
+        Raises :class:`ConnectError` if it shows that the peer is a different node.
         """
-        if message.message_id != _GREETING or self._manner != "tried":
+        if message.message_id != _HANDSHAKE_ID or self._mode != "tried":
             return
         try:
             content = opened(message).content
@@ -137,9 +137,9 @@ class Handshake:
             self._check(content)
 
     def wire(self, pending: PendingInvocation, now: float) -> WireMessage:
-        """Return a question as the peer can read it, with the time that is left at ``now``, and the peer's lease.
+        """Return a request in the form that the peer accepts, with its remaining timeout and the target's lease.
 
-        Raises :class:`ConfigurationError` where that is not possible.
+        Raises :class:`ConfigurationError` if its arguments cannot be converted.
         """
         message = pending.message
         content = message.content
@@ -147,14 +147,14 @@ class Handshake:
             content = unwrapped(content)
             if self.strange:
                 content = in_order(content)
-        left = pending.until - now  # minus infinity for a caller who is being cancelled
+        left = pending.until - now  # minus infinity if the caller is being cancelled
         return WireMessage(
             message.message_id,
             content,
             message.source,
             message.target,
             message.attempts,
-            int(1_000 * min(left, _LONGEST)) if left > 0.001 else 1,
+            int(1_000 * min(left, _MAX_TIMEOUT)) if left > 0.001 else 1,
             pending.lease,
             pending.client or "",
         )

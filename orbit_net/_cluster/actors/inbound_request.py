@@ -1,4 +1,4 @@
-"""A question of another, from its arrival until nothing of it is left here."""
+"""A request received on an actor stream, from its arrival until its memory is released."""
 
 from __future__ import annotations
 
@@ -8,33 +8,22 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.memory_quota import Allowance
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.session import Session
     from orbit_net.model import Content, NodeId
 
 
 class Keeper(Protocol):
-    """Has questions that it will answer, and may be told that their stream has ended."""
+    """A holder of inbound requests, such as a mailbox, that is notified when their callers go away."""
 
     def let_go(self) -> None:
-        """Keep nothing more of the questions that nobody waits for, unless their methods run. Does not wait."""
-
-
-class Answers(Protocol):
-    """The stream by which a question has come."""
-
-    over: bool
-
-    def answer(self, received: Received, content: Content | None, source: NodeId | None) -> None:
-        """Take the answer; None says that none is wanted."""
-
-    def free(self, received: Received) -> None:
-        """Nothing of a question is left here that was not answered in time."""
+        """Drop the abandoned requests that are not running. Does not wait."""
 
 
 class Received:
-    """A message that came in by a session and has no answer yet.
+    """An unanswered request of a session.
 
-    ``lease`` is the one by which the peer knows this node, and ``client`` the host of the client that asks; None where
-    that is a node. ``size`` bytes of the peer's ``allowance`` are the question's, as long as its ``keeper`` has it.
+    ``lease`` is this node's lease as the peer knows it. ``client`` is the host of the calling client, or None for a
+    node. ``size`` bytes are charged to ``allowance`` while ``keeper`` holds the request.
     """
 
     __slots__ = (
@@ -52,7 +41,7 @@ class Received:
         "until",
     )
 
-    def __init__(self, session: Answers, message_id: int, attempts: int) -> None:
+    def __init__(self, session: Session, message_id: int, attempts: int) -> None:
         self._session = session
         self._answered = self._withdrawn = False
         self.message_id = message_id
@@ -67,11 +56,11 @@ class Received:
 
     @property
     def wanted(self) -> bool:
-        """Whether the stream is still there, and the peer waits."""
+        """Whether the stream is open and the peer still waits for the response."""
         return not (self._answered or self._session.over)
 
     def answer(self, content: Content | None, source: NodeId | None = None) -> None:
-        """Send the answer, once, or with None let it be."""
+        """Send the response, once. None releases the request without one."""
         if not self._answered:
             self._answered = True
             self._session.answer(self, content, source)
@@ -80,17 +69,19 @@ class Received:
             self._session.free(self)
 
     def withdraw(self) -> bool:
-        """The peer waits no more; whether it did. The keeper answers all the same, when it comes to the question."""
+        """Record that the peer has cancelled the request, and return whether it was pending. It must still be
+        released.
+        """
         if self._answered:
             return False
         self._answered = self._withdrawn = True
-        # At once for clients, which may have asked for nothing else; nodes have told how long their callers wait.
+        # Release a client's request now, since it may have no deadline. Requests from nodes expire by themselves.
         if self.client is not None and self.keeper is not None:
             self.keeper.let_go()
         return True
 
 
 def dropped(reply_to: ReplyTo) -> None:
-    """Say that a question for which nobody waits is not kept any more."""
+    """Release an abandoned request."""
     if isinstance(reply_to, Received):
         reply_to.answer(None)

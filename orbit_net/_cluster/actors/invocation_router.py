@@ -1,4 +1,4 @@
-"""The way of an invocation that has come to a node: to its actor there, or on to the node that has it."""
+"""Routing of inbound invocations: to a local actor, or on to the node that owns it."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 
 class OwnerSearch:
-    """Keeps them in the order in which they came, with the deliveries that each has behind it.
+    """The invocations of one actor that wait for a directory lookup, in arrival order with their attempt counts.
 
-    ``declined`` are the nodes that have sent the first one on.
+    ``declined`` are the nodes that have forwarded the first one.
     """
 
     __slots__ = ("declined", "waiting")
@@ -47,13 +47,13 @@ class OwnerSearch:
         self.waiting: list[tuple[Invocation, ReplyTo, int]] = []
 
     def add(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> None:
-        """Put one at the end."""
+        """Append an invocation."""
         if isinstance(reply_to, Received):
             reply_to.keeper = self
         self.waiting.append((invocation, reply_to, attempts))
 
     def let_go(self) -> None:
-        """Keep none that nobody waits for."""
+        """Drop the abandoned invocations."""
         waiting, self.waiting = self.waiting, [one for one in self.waiting if one[1].wanted]
         for _, reply_to, _ in waiting:
             if not reply_to.wanted:
@@ -64,9 +64,9 @@ class OwnerSearch:
 
 
 class InvocationRouter:
-    """Gives invocations to the ``actors`` of a node, or sends them on by ``links``, as its ``directory`` says.
+    """Passes invocations to the local ``actors`` or forwards them over ``links``, according to ``directory``.
 
-    ``status`` is the node's; ``timeout`` bounds, in seconds, each question to the directory and each way to a node.
+    ``status`` is the node's status. ``timeout`` limits each lookup and each forwarded call, in seconds.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class InvocationRouter:
     ) -> None:
         self.status = NodeStatus.ACTIVE
         self.unresolved: dict[AddressableReference, OwnerSearch] = {}
-        """What waits for the directory, by actor."""
+        """The pending lookups, by actor."""
         self._node_id = node_id
         self._lookup = directory
         self._links = links
@@ -94,43 +94,40 @@ class InvocationRouter:
 
     @property
     def takes_actors(self) -> bool:
-        """Whether actors that are not here yet may come: the node stays, and has room."""
+        """Whether new activations are accepted: the node is active and has capacity."""
         return self.status is NodeStatus.ACTIVE and not self._actors.full and self._lookup.has_room(len(self._actors))
 
     def may_activate(self, reference: AddressableReference) -> bool:
         """Whether an actor that the directory's cache gives to this node may be activated without any request."""
         return self.takes_actors and not self._lookup.leased and self._handover.is_clear(reference)
 
-    def _unwillingness(self) -> str:
-        why = "has no room" if self.status is NodeStatus.ACTIVE else "is leaving"
-        return f"the node {self._node_id} {why}, and no other takes the actor"
+    def _rejection_reason(self) -> str:
+        why = "is at capacity" if self.status is NodeStatus.ACTIVE else "is shutting down"
+        return f"the node {self._node_id} {why}, and no other node accepts the actor"
 
     def deliver(
         self, invocation: Invocation, reply_to: ReplyTo, attempts: int = 0, source: NodeId | None = None
     ) -> None:
-        """Give an invocation to its actor, here or where the directory says that it is. Never blocks."""
+        """Deliver an invocation to its actor, locally or on the owning node. Never blocks."""
         reference = invocation.reference
         if self._actors.hosts(reference):
             self._actors.submit(invocation, reply_to)
             return
         for node in invocation.declined:
             self._lookup.disowned(reference, node, found=self._node_id)
-        # Invocations of one actor keep their order: while the directory is asked for the first, the others stand behind
-        # it, even if the owner becomes known by other ways meanwhile.
+        # Preserve the order of one actor's invocations: queue behind a pending lookup, even if the owner is now cached.
         waiting = self.unresolved.get(reference)
         if waiting is not None:
             waiting.add(invocation, reply_to, attempts)
             return
         owner = self._lookup.cached_owner(reference)
-        # n2 has sent this on because it does not have the actor, and our cache says n2: to believe the cache would send
-        # it to and fro between the two until it was delivered too often.
+        # The cached owner has just forwarded this, so the cache is stale. Trusting it would create a loop.
         if owner is not None and owner == source and invocation.reason is InvocationReason.REROUTED:
             self._lookup.disowned(reference, owner)
             owner = self._lookup.cached_owner(reference)
         if not self._tasks.running:
             reply_to.answer(Failure("the node is not running"))
-        # What is remembered is good enough to ask another node by. To run an actor here by it would be to run one that
-        # another node may have been given meanwhile.
+        # The cache is good enough for forwarding, but not for activating: another node may own the actor by now.
         elif owner is None or (owner == self._node_id and not self.may_activate(reference)):
             waiting = self.unresolved[reference] = OwnerSearch(invocation.declined)
             waiting.add(invocation, reply_to, attempts)
@@ -150,15 +147,17 @@ class InvocationRouter:
         if owner == self._node_id:
             self._actors.submit(invocation, reply_to, claim)
         elif attempts >= MAX_DELIVERIES:
-            reply_to.answer(Failure(f"{invocation.reference} was looked for {attempts} times and is nowhere"))
+            reply_to.answer(Failure(f"{invocation.reference} was not found after {attempts} deliveries"))
         else:
             reference, extra = invocation.reference, {"node": str(self._node_id), "peer": str(owner)}
-            _log.debug("%s is on %s, and asked there", reference, owner, extra={"actor": str(reference), **extra})
+            _log.debug(
+                "forwarding an invocation of %s to %s", reference, owner, extra={"actor": str(reference), **extra}
+            )
             if observed.actors is not None:
-                from orbit_net._cluster.actors.actor_stats import tell_reroute  # noqa: PLC0415 - few observe
+                from orbit_net._cluster.actors.actor_stats import emit_reroute  # noqa: PLC0415 - loaded only when observed
 
-                tell_reroute(invocation, self._node_id, owner)
-            # Of a caller of this node, the other one has to know who waits for it here, as of any that is sent.
+                emit_reroute(invocation, self._node_id, owner)
+            # A local caller's chain must travel with the invocation, as for any remote call.
             caller = reply_to.caller if isinstance(reply_to, AwaitedInvocation) else None
             callers = invocation.callers if caller is None else chain_of(caller)
             rerouted = replace(invocation, reason=reason, callers=callers)
@@ -166,7 +165,7 @@ class InvocationRouter:
             self.send_on(owner, rerouted, reply_to, Unicast(owner), attempts=attempts + 1, lease=lease)
 
     async def _resolve(self, reference: AddressableReference) -> None:
-        """Find the owner of an actor, then give away everything that waits for the answer, in order."""
+        """Look up an actor's owner, then deliver all waiting invocations in order."""
         reason, owner, claim = "", None, None
         takes = self.takes_actors
         declined = tuple(dict.fromkeys((*self.unresolved[reference].declined, self._node_id)))[:MAX_DECLINED]
@@ -176,23 +175,23 @@ class InvocationRouter:
                 if observed.directory is None:
                     owner, claim = await search()
                 else:
-                    from orbit_net._cluster.actors.actor_stats import searched  # noqa: PLC0415 - few observe
+                    from orbit_net._cluster.actors.actor_stats import searched  # noqa: PLC0415 - loaded only when observed
 
                     owner, claim = await searched(self.unresolved[reference].waiting[0][0], search)
         except (OrbitError, TimeoutError) as error:
-            reason = str(error) or "the directory did not answer; do most of its nodes run?"
+            reason = str(error) or "the directory lookup timed out; check that a majority of its nodes is running"
             if isinstance(error, LeaseExpired):
                 self._refuse(reference, error)
             elif not takes:
-                reason = f"{self._unwillingness()}: {reason}"
+                reason = f"{self._rejection_reason()}: {reason}"
         finally:
             waiting = self.unresolved.pop(reference).waiting
             if owner is None:
                 for _, reply_to, _ in waiting:
                     reply_to.answer(Failure(reason or "the node has stopped"))
-        # Room that there is only now does not count: without it, nobody has asked by what right the actor runs here.
+        # Capacity that appeared during the lookup does not count, because no claim was acquired.
         if owner == self._node_id and not (takes and self.takes_actors):
-            owner, reason = None, self._unwillingness()
+            owner, reason = None, self._rejection_reason()
         for invocation, reply_to, attempts in waiting:
             if owner is None:
                 reply_to.answer(Failure(reason))
@@ -208,10 +207,10 @@ class InvocationRouter:
         if self._actors.hosts(reference):
             self._handover.activated(reference)
         elif claim is not None:
-            await self._lookup.release(reference)  # nothing of it could be run, so nobody would let go of the place
+            await self._lookup.release(reference)  # no invocation activated the actor, so nothing else would release it
 
     async def _find(self, reference: AddressableReference) -> tuple[NodeId, ActorClaim | None]:
-        """Ask the directory who owns an actor, and by what right if it is this node. Raises :class:`OrbitError`."""
+        """Return an actor's owner, with the claim if that is this node. Raises :class:`OrbitError`."""
         if not self._lookup.leased:
             owner = await self._lookup.resolve_addressable(reference)
             if owner == self._node_id:
@@ -219,7 +218,7 @@ class InvocationRouter:
             if owner == self._node_id:
                 owner = self._lookup.cached_owner(reference) or owner  # a node may have returned meanwhile
             return owner, None
-        # Whoever has sent the invocation has placed the actor, most of the time here: then one question is enough.
+        # The sender has usually placed the actor here already, so try the claim first.
         claim = await self._lookup.claim(reference)
         if claim is None:
             owner = await self._lookup.resolve_addressable(reference)
@@ -227,7 +226,7 @@ class InvocationRouter:
                 return owner, None
             claim = await self._lookup.claim(reference)
         if claim is None:
-            raise LeaseExpired(f"it was given to another life of {self._node_id}")
+            raise LeaseExpired(f"the directory assigns it to {self._node_id}, but not under this node's current lease")
         self._gate.reset()
         return self._node_id, claim
 
@@ -237,8 +236,8 @@ class InvocationRouter:
         return await self._lookup.resolve_elsewhere(reference, declined), None
 
     def _refuse(self, reference: AddressableReference, reason: LeaseExpired) -> None:
-        """Say why an actor is not activated here: aloud the first time, and once a minute if it goes on."""
-        text = "%s is not activated here: %s. Its callers try elsewhere; if it goes on, see to the way to the directory"
+        """Log why an actor cannot be activated, at most once a minute."""
+        text = "cannot activate %s: %s. Its callers retry elsewhere; if this persists, check the directory"
         extra = {"actor": str(reference), "node": str(self._node_id)}
         _log.log(self._gate.level(anyio.current_time()), text, reference, reason, extra=extra)
 
@@ -252,7 +251,7 @@ class InvocationRouter:
         attempts: int,
         lease: int,
     ) -> None:
-        """Send an invocation to another node, and its answer back. Never blocks."""
+        """Forward an invocation to another node, and relay its response. Never blocks."""
         until = min(anyio.current_time() + self._timeout, reply_to.until)
         relay = partial(
             Link.relay,
@@ -278,9 +277,9 @@ class InvocationRouter:
             with anyio.CancelScope(deadline=until):
                 relay(await self._links.open(node))
                 return
-            reply_to.answer(Failure(f"the directory did not say in time where {node} is"))
+            reply_to.answer(Failure(f"timed out resolving the address of {node}"))
         except OrbitError as error:
             reply_to.answer(Failure(str(error)))
 
     def __repr__(self) -> str:
-        return f"<InvocationRouter at {self._node_id}, {len(self.unresolved)} actors looked for>"
+        return f"<InvocationRouter at {self._node_id}, {len(self.unresolved)} pending lookups>"

@@ -1,4 +1,4 @@
-"""The one retry layer of invocations: find the actor, ask, and ask again where that is safe."""
+"""The retry loop of actor invocations: find the owner, send, and retry where that is safe."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class Invoker:
-    """Carries out invocations for the callers of one node; ``here`` takes those for the node's own actors."""
+    """Runs the invocations of one node's callers. ``here`` receives those for local actors."""
 
     def __init__(
         self,
@@ -58,26 +58,26 @@ class Invoker:
         self._deadlocks = deadlocks
         self._running = False
         self._stopped = anyio.Event()
-        self._asked_here: dict[AwaitedInvocation, None] = {}  # a set that keeps the order
+        self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
 
     def start(self) -> None:
-        """Take invocations from now on."""
+        """Start accepting invocations."""
         self._running = True
 
     def stop(self) -> None:
-        """Take none any more, and try none again: the node is being left. Does not wait."""
+        """Stop accepting and retrying invocations. Does not wait."""
         self._running = False
         self._stopped.set()
 
     def close(self) -> None:
-        """End what waits for an actor of this node: nobody is there to answer. Does not wait."""
-        for pending in list(self._asked_here):
+        """Fail the invocations that wait for a local actor. Does not wait."""
+        for pending in list(self._local_pending):
             pending.undelivered(ConnectionLost("the node has stopped"))
 
     async def invoke(
         self, invocation: Invocation, *, timeout: float | None, idempotent: bool, via: Sequence[NodeId]
     ) -> str:
-        """Return the value's JSON; see :meth:`ActorNode.invoke`."""
+        """Return the result as JSON; see :meth:`ActorNode.invoke`."""
         refusal = oversize(invocation, self.settings.max_message)
         if refusal is not None:
             raise refusal
@@ -88,20 +88,20 @@ class Invoker:
             _check_chain(invocation, caller)
             wait = self._deadlocks.add(caller, invocation.reference, now)
         attempts, lost_nodes, may_have_run = 0, 0, False
-        refused_in = 0.0  # seconds that an actor took to say that it has no room
+        refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
         outcome: str | OrbitError | None
         try:
             while True:
-                # A question that its deadline overtakes may have been carried out. To know that nothing was is worth
-                # more to a caller than a further question to a full actor, with less time than the last one took.
+                # An attempt that times out has an unknown outcome. If less time is left than the last rejection took,
+                # fail now with the certainty that nothing ran.
                 self._check(invocation, until, last, now + refused_in, may_have_run=may_have_run)
                 asked = now
                 try:
                     pending = await self._attempt(invocation, until, idempotent, via, attempts)
                 except NodeNotFound as error:
-                    # The directory named an owner, and does not know where it is: it has gone between two questions.
-                    # Once or twice that is how nodes leave; more often, the directory contradicts itself.
+                    # The owner left between the two lookups. That is normal once or twice; more often, the directory is
+                    # inconsistent.
                     lost_nodes += 1
                     if lost_nodes > 2:
                         raise
@@ -116,23 +116,23 @@ class Invoker:
                         return outcome
                     last = outcome
                     may_have_run = may_have_run or pending.may_have_run
-                # It did not reach an actor, so the owner that was asked may be none any more.
+                # It did not reach an actor, so the cached owner may be stale.
                 self.directory.forget(invocation.reference)
                 refused_in = anyio.current_time() - asked if isinstance(last, Overloaded) else 0.0
                 attempts += 1
                 await self._pause(invocation, attempts, until, last)
                 now = anyio.current_time()
         finally:
-            last = outcome = None  # the traceback of an error holds this frame
+            last = outcome = None  # break the reference cycle through the error's traceback
             if wait is not None:
                 self._deadlocks.remove(wait)
 
     async def _pause(self, invocation: Invocation, attempts: int, until: float, reason: OrbitError) -> None:
-        """Wait before an invocation is asked again, as long as there is time."""
+        """Back off before a retry, at most until the deadline."""
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import tell_retry  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import emit_retry  # noqa: PLC0415 - loaded only when observed
 
-            tell_retry(invocation, attempts, reason)
+            emit_retry(invocation, attempts, reason)
         with anyio.move_on_after(
             min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
         ):
@@ -141,16 +141,15 @@ class Invoker:
     def _check(
         self, invocation: Invocation, until: float, last: OrbitError | None, earliest: float, *, may_have_run: bool
     ) -> None:
-        """Raise what there is to say when there is no point in another try, answered at the ``earliest`` time."""
+        """Raise the final error if another attempt, answered at ``earliest`` at best, would be pointless."""
         if not self._running:
             try:
                 raise last or ConfigurationError(f"the node {self.node_id} is not running: use it inside 'async with'")
             finally:
                 del last
         if earliest >= until:
-            # An idempotent one may have run in an earlier try, whose answer was lost: that the last did not begin says
-            # nothing.
-            what = "has no answer, and may have been carried out" if may_have_run else "was not carried out in time"
+            # An earlier attempt of an idempotent invocation may have run, even if the last one did not.
+            what = "timed out and may have been executed" if may_have_run else "timed out and was not executed"
             text = f"{invocation.reference}.{invocation.method} {what}"
             kind = Overloaded if isinstance(last, Overloaded) and not may_have_run else OrbitTimeout
             raise kind(text if last is None else f"{text}: {last}") from last
@@ -163,14 +162,14 @@ class Invoker:
         if owner is None:
             owner = await self._in_time(until, self.directory.resolve_addressable, reference)
         if owner == self.node_id and not via:
-            return await self._ask_here(invocation, until)
+            return await self._invoke_local(invocation, until)
         caller = calling.get()
         if caller is not None:
             invocation = replace(invocation, callers=chain_of(caller))
         target: Target = RoutedUnicast((*via, owner)) if via else Unicast(owner)
         first = via[0] if via else owner
         link = self._links.get(first)
-        # A try that follows a failure asks the directory: the node may be back at another address.
+        # A retry resolves the address again, since the node may have restarted elsewhere.
         if link is None or attempts:
             link = await self._in_time(until, self._links.open, first)
         pending = await link.ask(
@@ -188,26 +187,25 @@ class Invoker:
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
         with anyio.CancelScope(deadline=until):
             return await ask(about)
-        raise OrbitTimeout(f"the directory did not answer about {about} in time")
+        raise OrbitTimeout(f"the directory lookup of {about} timed out")
 
-    async def _ask_here(self, invocation: Invocation, until: float) -> AwaitedInvocation:
+    async def _invoke_local(self, invocation: Invocation, until: float) -> AwaitedInvocation:
         timers = self._links.timers
         pending = AwaitedInvocation(Message(0, invocation), timers.new_wakeup(), idempotent=False, until=until)
         pending.caller = calling.get()
         timer = timers.add(until, pending)
-        self._asked_here[pending] = None
+        self._local_pending[pending] = None
         try:
             self._here(invocation, pending)
             await pending.event.wait()
         finally:
-            self._asked_here.pop(pending, None)
+            self._local_pending.pop(pending, None)
             pending.over = True
             timers.cancel(timer)
-        # The same limit as between nodes: a method that works only while its actor happens to live here would fail on
-        # the day it moves.
+        # Apply the remote size limit, so that a method does not start failing when its actor moves.
         value, limit = pending.content, self.settings.max_message
         if isinstance(value, InvocationValue) and len(value.value) > limit:
-            reason = f"the value of {len(value.value)} bytes is larger than the {limit} of a message"
+            reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
             pending.content = InvocationFailure(reason, PLATFORM)
         return pending
 
@@ -217,7 +215,7 @@ def _sooner(deadline: float, inherited: float | None) -> float:
 
 
 def _check_chain(invocation: Invocation, caller: WaitChain) -> None:
-    """Refuse what would come back to an actor that waits for it."""
+    """Reject an invocation of an actor that is waiting in the same call chain."""
     if invocation.reference in caller.chain():
         raise InvocationFailed(
             comes_back(invocation.reference),
@@ -240,7 +238,7 @@ def _failed(invocation: Invocation, failure: InvocationFailure) -> InvocationFai
 
 
 def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: bool) -> str | OrbitError:
-    """Return the value, or the reason to try again; raise what is final."""
+    """Return the result, or a retryable error. Raises a final error."""
     content = pending.content
     if isinstance(content, InvocationValue):
         return content.value
@@ -253,13 +251,13 @@ def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: 
     elif isinstance(content, Failure):
         return Overloaded(content.description) if content.full else ConnectionLost(content.description)
     elif content is not None:
-        error = ConnectionLost(f"the answer to an invocation was {type(content).__name__}")
+        error = ConnectionLost(f"unexpected {type(content).__name__} in response to an invocation")
     else:
         assert pending.error is not None
-        error, pending.error = pending.error, None  # kept, it would hold the frames that hold the question
+        error, pending.error = pending.error, None  # avoid a reference cycle through the traceback
         if not pending.reached and error.retryable:
             return error
-    # It was sent, and may have run. Only its caller knows whether it may run twice, and says so by ``idempotent``.
+    # It was sent and may have run, so retry only if it is idempotent.
     if idempotent and isinstance(error, ConnectionLost):
         return error
     try:

@@ -1,4 +1,4 @@
-"""A live stream to one peer node: questions out, answers in, over as many connections as it takes."""
+"""A link: the multiplexed, reconnecting invocation stream to one peer node, with its queue and backpressure."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ _log = logging.getLogger("orbit_net.messaging")
 
 
 class LinkStream:
-    """Sends the questions of a link, and gives the answers to those who have asked.
+    """The send and receive loops of one stream of a link.
 
     ``work`` is set when there is something to send.
     """
@@ -68,17 +68,17 @@ class LinkStream:
         peer: str,
         in_flight: InFlight,
         admission: AdmissionQueue,
-        introduction: Handshake,
+        handshake: Handshake,
         work: Signal,
     ) -> None:
         self._peer = peer
         self._in_flight = in_flight
         self._admission = admission
-        self._introduction = introduction
+        self._handshake = handshake
         self._work = work
 
     async def carry(self, stream: ClientStream[MessageProto, MessageProto]) -> OrbitError:
-        """Send and receive until the stream ends; return why it did."""
+        """Send and receive until the stream ends, and return the reason."""
         write = writer_for(stream)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._send, stream, write)
@@ -92,58 +92,56 @@ class LinkStream:
             while True:
                 while self._in_flight.forsaken:
                     number = self._in_flight.forsaken.popleft()
-                    if not self._introduction.strange:
+                    if not self._handshake.strange:
                         await stream.send_message(write(WireMessage.withdrawal(number)))
                 pending = self._in_flight.take()
                 if pending is None:
                     await self._work.wait()
                     continue
                 try:
-                    await stream.send_message(write(self._introduction.wire(pending, now())))
-                except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot carry
+                    await stream.send_message(write(self._handshake.wire(pending, now())))
+                except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
                     self._in_flight.answered(pending.message.message_id)
                     pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
                 if self._admission.waiting:
                     self._admission.advance()
         except OrbitError:
-            return  # the receiving side sees the same end, and why
+            return  # the receive loop gets the same error
 
     async def _receive(self, stream: ClientStream[Any, Any]) -> OrbitError:
         try:
             while True:
                 received = await stream.recv_message()
                 if received is None:
-                    return ConnectionLost(f"{self._peer} has ended the stream")
+                    return ConnectionLost(f"{self._peer} ended the stream")
                 pending = self._in_flight.answered(received.message_id)
                 if pending is None:
-                    self._introduction.late(received)
-                    continue  # or it came after its timeout
+                    self._handshake.late(received)
+                    continue  # a late handshake, or a response after its timeout
                 pending.read(received, self._peer)
                 if self._in_flight.closed and not self._in_flight:
-                    return ConnectionLost(f"{self._peer} has answered everything, and has gone")
+                    return ConnectionLost(f"{self._peer} has shut down")
                 if self._admission.waiting:
                     self._admission.advance()
         except OrbitError as error:
             return error
 
     def __repr__(self) -> str:
-        return f"<Carrier to {self._peer}>"
+        return f"<LinkStream to {self._peer}>"
 
 
-# The questions of one link: numbered, queued, in flight. Pure state: no task, no clock.
+# The states of a request. It ends exactly once, and then nothing of it is retained.
 #
-#     add ──▶ queued ──take──▶ in flight ──answered──▶ over
-#               ▲                  │ lost: may be repeated, attempts + 1
+#     add ──▶ queued ──take──▶ in flight ──answered──▶ done
+#               ▲                  │ lost, idempotent: attempts + 1
 #               └──────────────────┤
-#                                  └ lost: may not ──▶ over (failed)
-#
-# A question is over exactly once, and leaves nothing behind then.
+#                                  └ lost, not idempotent ──▶ failed
 
 
 class InFlight:
-    """At most ``limit`` questions and, but for a single larger one, ``queue_limit`` queued bytes.
+    """The requests of one link: at most ``limit``, and ``queue_limit`` queued bytes unless a single one is larger.
 
-    Invariants: a number is in the queue or in flight, never in both; ``queued_size`` is the sum of the queue's sizes.
+    Invariants: a request is either queued or in flight, and ``queued_size`` is the sum of the queued sizes.
     """
 
     __slots__ = ("_flying", "_limit", "_queue", "_queue_limit", "_tries", "closed", "forsaken", "queued_size")
@@ -156,30 +154,30 @@ class InFlight:
         self._flying: dict[int, PendingInvocation] = {}
         self.queued_size = 0
         self.closed = False
-        """Whether no question will be added any more."""
+        """Whether the link accepts no further requests."""
         self.forsaken: deque[int] = deque()
-        """The numbers of those whose callers were cancelled after they were sent; the peer has to be told."""
+        """IDs of sent requests whose callers were cancelled. The peer must be notified."""
 
     def __len__(self) -> int:
         return len(self._queue) + len(self._flying)
 
     @property
     def queued(self) -> int:
-        """How many wait to be sent."""
+        """The number of requests that wait to be sent."""
         return len(self._queue)
 
     def has_room(self, size: int) -> bool:
-        """Whether a question of ``size`` bytes may be added."""
-        # One that is larger than the whole limit has the queue to itself; it would wait for ever otherwise.
+        """Return whether a request of ``size`` bytes fits."""
+        # A request above the byte limit is admitted to an empty queue, or it would wait for ever.
         return len(self) < self._limit and (not self._queue or self.queued_size + size <= self._queue_limit)
 
     def add(self, pending: PendingInvocation) -> None:
-        """Queue a question under its message's number."""
+        """Queue a request under its message ID."""
         self._queue[pending.message.message_id] = pending
         self.queued_size += pending.size
 
     def take(self) -> PendingInvocation | None:
-        """Return the next question to send, which is in flight from now on."""
+        """Return the next request to send, and mark it as in flight."""
         if not self._queue:
             return None
         number, pending = self._queue.popitem(last=False)
@@ -188,11 +186,11 @@ class InFlight:
         return pending
 
     def answered(self, number: int) -> PendingInvocation | None:
-        """Return the question that an answer belongs to, which is over; None for one that is not in flight."""
+        """Remove and return the in-flight request with this ID, or return None."""
         return self._flying.pop(number, None)
 
     def withdraw(self, number: int) -> bool:
-        """Forget a question that nobody waits for; return whether it was still queued, so that it was never sent."""
+        """Remove an abandoned request, and return whether it was never sent."""
         pending = self._queue.pop(number, None)
         if pending is not None:
             self.queued_size -= pending.size
@@ -203,22 +201,22 @@ class InFlight:
         return False
 
     def lost(self) -> list[PendingInvocation]:
-        """The connection is gone: return the questions that must fail, because they may have been carried out.
+        """Handle a lost connection, and return the requests that fail with an unknown outcome.
 
-        Idempotent ones with tries left go back to the front of the queue, in their order.
+        Idempotent ones with attempts left return to the front of the queue, in order.
         """
         self.forsaken.clear()
         failed = []
         again: list[PendingInvocation] = []
         for pending in self._flying.values():
-            # The method may have run: only one that may run twice is asked again.
+            # The method may have run, so only an idempotent one is resent.
             if pending.idempotent and pending.message.attempts + 1 < self._tries:
                 pending.again()
                 again.append(pending)
             else:
                 failed.append(pending)
         self._flying.clear()
-        # To the front: they were asked before all that is queued, and their callers have waited longest.
+        # They are older than everything in the queue.
         for pending in reversed(again):
             number = pending.message.message_id
             self._queue[number] = pending
@@ -227,7 +225,7 @@ class InFlight:
         return failed
 
     def unsent(self) -> list[PendingInvocation]:
-        """Take out and return everything that is queued: none of it was sent, even if its time has just run out."""
+        """Remove and return all queued requests, marked as never sent."""
         found = list(self._queue.values())
         for pending in found:
             pending.submitted = False
@@ -236,7 +234,7 @@ class InFlight:
         return found
 
     def unread(self) -> list[PendingInvocation]:
-        """Take out and return everything in flight: the peer ended in good order and has answered all that it read."""
+        """Remove and return all requests in flight, after the peer has confirmed that it did not read them."""
         self.forsaken.clear()
         found = list(self._flying.values())
         self._flying.clear()
@@ -244,7 +242,7 @@ class InFlight:
 
 
 class AdmissionQueue:
-    """Questions that wait until ``has_room`` says yes to their size; a large one at the front is not overtaken."""
+    """A FIFO queue of callers that wait for capacity on a link. A large request at the front is not overtaken."""
 
     __slots__ = ("_dissolved", "_has_room", "waiting")
 
@@ -252,10 +250,10 @@ class AdmissionQueue:
         self._has_room = has_room
         self._dissolved = False
         self.waiting: OrderedDict[Wakeup, None] = OrderedDict()
-        """The events of those who wait; empty most of the time, and then there is nothing to do."""
+        """The events of the waiting callers. Usually empty."""
 
     async def wait(self, pending: AwaitedInvocation) -> None:
-        """Wait until there is room for ``pending``, its time is up, or the queue is dissolved."""
+        """Wait until ``pending`` fits or times out, or the queue is dissolved."""
         event = pending.event
         self.waiting[event] = None
         while True:
@@ -265,8 +263,7 @@ class AdmissionQueue:
                 self.waiting.pop(event, None)
             if pending.over or self._dissolved:
                 return
-            # The event was its turn. A new one is needed, for either the next turn or the answer; the question keeps
-            # its place at the front while there is no room for its size.
+            # This wake-up used the event, so create another. The request stays at the front until it fits.
             event = pending.event = anyio.Event()
             if self._has_room(pending.size):
                 return
@@ -274,14 +271,14 @@ class AdmissionQueue:
             self.waiting.move_to_end(event, last=False)
 
     def advance(self) -> None:
-        """Have the first see whether there is room."""
-        # For nothing in particular: whoever is woken asks for its own size.
+        """Wake the first caller if there is any capacity."""
+        # The caller checks its own size when it wakes.
         if self.waiting and self._has_room(0):
             event, _ = self.waiting.popitem(last=False)
             event.set()
 
     def dissolve(self) -> None:
-        """Let everybody go. Does not wait."""
+        """Wake all callers for good. Does not wait."""
         self._dissolved = True
         while self.waiting:
             self.waiting.popitem(last=False)[0].set()
@@ -289,18 +286,27 @@ class AdmissionQueue:
 
 @set_module("orbit_net.messaging")
 class Link(Openable):
-    """Questions of ``source`` to the node ``peer`` at ``target``, many in flight, answers in any order.
+    """A stream of invocations to one peer node, with many in flight and responses in any order.
 
-    The stream is opened at the first question. When it is lost, what was not sent yet waits for the next connection;
-    what was sent is sent again only if it is idempotent, and fails with :class:`ConnectionLost` otherwise, for it may
-    have been carried out. When no connection can be made, everything that waits fails with :class:`ConnectError`, and
-    the next attempt waits for the backoff. Every question ends in an answer, an error, or its timeout.
+    The stream opens on the first request. If it is lost, unsent requests wait for the next connection. Sent ones are
+    resent if they are idempotent, and otherwise fail with :class:`ConnectionLost`, since they may have run. If
+    connecting fails, all waiting requests fail with :class:`ConnectError`, and the next attempt follows a backoff.
 
-    ``peer`` None takes whoever answers. Needs ``async with``, or a task that runs :meth:`run`; leaving the block fails
-    what is open. ``tls``, ``interceptors`` and ``connector`` are those of :class:`Channel`, for each connection;
-    ``on_drained`` is called when the peer has ended the stream because it leaves. ``strangers`` is shared by links that
-    learn from each other. ``security`` has the ``tls`` of a node that others have to know, proves that it is
-    ``source``, and takes no other node for ``peer``.
+    Use it with ``async with``, or run :meth:`run` in a task. Closing fails the pending requests.
+
+    Args:
+        source: This node's ID.
+        peer: The expected node, or None to accept any.
+        target: The peer's channel target.
+        settings: Timeouts and limits.
+        tls: TLS settings, as for :class:`Channel`.
+        interceptors: Client interceptors, as for :class:`Channel`.
+        connector: Opens a byte stream, instead of a socket.
+        random: Source of the backoff jitter.
+        timers: A timer heap shared with other links.
+        on_drained: Called when the peer ends the stream because it is shutting down.
+        strangers: A cache, shared with other links, of the peers that do not answer the handshake.
+        security: Authenticates both nodes, and has its own TLS settings.
     """
 
     settings: LinkSettings
@@ -327,7 +333,7 @@ class Link(Openable):
         self.settings, tls = secured(settings or LinkSettings(), tls, security, source)
         self._security = security
         known = Strangers() if strangers is None else strangers
-        self._introduction = Handshake(source, peer, target, self.settings, known)
+        self._handshake = Handshake(source, peer, target, self.settings, known)
         self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
         self._on_drained = on_drained
         self._random = random or Random()
@@ -336,10 +342,10 @@ class Link(Openable):
             self.settings.max_pending, self.settings.max_queued, self.settings.max_attempts
         )
         self._own_timers = timers is None
-        self._timers = Timers() if timers is None else timers  # an empty one is false
+        self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
         self._admission = AdmissionQueue(self._in_flight.has_room)
         self._work = Signal()
-        self._carrier = LinkStream(self._name, self._in_flight, self._admission, self._introduction, self._work)
+        self._stream_loops = LinkStream(self._name, self._in_flight, self._admission, self._handshake, self._work)
         self._tasks = TaskOwner("a link")
         self._scope: anyio.CancelScope | None = None
         self._open = False
@@ -348,36 +354,34 @@ class Link(Openable):
         self._relayed: Counter[str] = Counter()
         self._gate = LogRateLimiter.for_connections()
         self.connections = 0
-        """How often a stream was open."""
+        """The number of streams opened so far."""
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Connect, and go on trying."""
+        """Start the link's task. It connects on the first request."""
         await self._tasks.open()
         self._tasks.start_soon(self.run)
         return self
 
     async def aclose(self) -> None:
-        """Fail what is open, and end the stream."""
+        """Fail the pending requests and close the stream."""
         self.close()
         await self._tasks.close()
 
     def close(self) -> None:
-        """Fail what is open and take nothing more. Does not wait."""
+        """Fail the pending requests and accept no more. Does not wait."""
         self._end_all()
         if self._scope is not None:
             self._scope.cancel()
 
     def retire(self) -> None:
-        """Send nothing more to a peer of which others say that it has gone, and close when it has answered.
+        """Stop sending to a peer that is reported as stopped, and close once it has answered. Does not wait.
 
-        Its last answers, and the end of its stream, may arrive after the news; a peer that gives neither within the
-        connect timeout is given up. What was not sent fails at once, as undelivered. Does not wait.
+        Unsent requests fail immediately as undelivered. Responses are awaited for at most the connect timeout.
         """
-        # n2 answers, deactivates its actors and revokes its lease. The directory's word that it has stopped may come by
-        # a shorter way than the answer, which is in a socket buffer here.
-        self._take_no_more(ConnectionLost(f"{self._name} has gone"))
+        # The directory's notification can overtake the peer's last responses.
+        self._take_no_more(ConnectionLost(f"{self._name} has stopped"))
         if self._in_flight and self._open and self._scope is not None:
             self._scope.deadline = anyio.current_time() + self.settings.connect_timeout
         else:
@@ -396,7 +400,7 @@ class Link(Openable):
             pending.lost(reason)
 
     async def run(self) -> None:
-        """Carry questions until the link is closed. Raises only cancellation."""
+        """Run the link until it is closed. Raises only on cancellation."""
         try:
             with anyio.CancelScope() as self._scope:
                 if self._in_flight.closed:
@@ -425,23 +429,21 @@ class Link(Openable):
                 failures += 1
                 self._reason = str(reason)
                 level, extra = self._gate.level(anyio.current_time()), {"node": str(self.source), "peer": self._name}
-                _log.log(level, "no link to %s, and one is tried again: %s", self._name, reason, extra=extra)
-                # All of them now, and not each after attempts of its own: whoever asked
-                # may know another node, and has a backoff.
+                _log.log(level, "failed to connect to %s, retrying: %s", self._name, reason, extra=extra)
+                # Fail them all now: the callers have their own backoff, and may find another node.
                 for pending in self._in_flight.unsent():
                     pending.undelivered(reason)
             if self._in_flight.closed:
                 return
             self._admission.advance()
-            # A connection that was there and has ended is made anew at once; only a
-            # peer that cannot be reached is given time.
+            # Reconnect immediately after an established stream ends; back off only if connecting failed.
             if failures:
                 await anyio.sleep(self.settings.backoff.delay(failures, self._random))
 
     def _settle(self, reason: OrbitError, *, drained: bool) -> None:
         _log.debug("the link to %s ended: %s", self._name, reason)
-        # A peer that leaves answers all that it has read, and says so by a trailer: what it did not answer it did not
-        # read, and nothing of it was carried out. Of a stream that just ended, nobody can tell.
+        # A draining peer confirms by a trailer that it never read the unanswered requests. Otherwise their outcome is
+        # unknown.
         if drained:
             if self._on_drained is not None and not (self._in_flight.closed or self._peer_stays):
                 self._on_drained()
@@ -454,13 +456,13 @@ class Link(Openable):
     # --- one connection --------------------------------------------------------------------------
 
     async def _one_connection(self) -> tuple[OrbitError, bool]:
-        """Open a stream and carry until it ends; return why it did, and whether the peer answered all that it read."""
+        """Run one connection, and return why it ended and whether the peer drained it."""
         end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
         with anyio.CancelScope() as scope:
             try:
                 async with Channel(self.target, settings=self.settings.channel_settings(), **self._options) as channel:
                     end = await self._one_stream(channel)
-                    scope.cancel()  # a peer that does not read must not hold up the next connection
+                    scope.cancel()  # a peer that does not read must not delay the next connection
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
                 end = contained(error, self._name, _log), False
         return end
@@ -470,14 +472,14 @@ class Link(Openable):
         try:
             async with ConnectionServiceStub(channel).open_stream() as stream:
                 with anyio.move_on_after(timeout):
-                    await self._introduction.greet(stream)
+                    await self._handshake.greet(stream)
                     self._open = True
                 if not self._open:
-                    return ConnectError(f"{self._name} did not say in {timeout:g} s who it is"), False
+                    return ConnectError(f"the handshake with {self._name} timed out after {timeout:g} s"), False
                 if not self._is_certain(stream.peer):
-                    return ConnectError(f"the certificate of {stream.peer} is not that of {self.peer}"), False
+                    return ConnectError(f"the certificate of {stream.peer} does not identify {self.peer}"), False
                 self.connections += 1
-                reason = await self._carrier.carry(stream)
+                reason = await self._stream_loops.carry(stream)
                 trailers = stream.trailing_metadata
                 self._peer_stays = trailers is not None and STAYS in trailers
                 return reason, trailers is not None and trailers.get(DRAINED) == "drained"
@@ -490,7 +492,7 @@ class Link(Openable):
         security, peer = self._security, self.peer
         return security is None or peer is None or server is None or security.accepts(server, peer)
 
-    # --- questions -------------------------------------------------------------------------------
+    # --- requests --------------------------------------------------------------------------------
 
     async def ask(
         self,
@@ -502,16 +504,23 @@ class Link(Openable):
         attempts: int = 0,
         lease: int = 0,
     ) -> AwaitedInvocation:
-        """Ask and wait for the end of the question, which is in what is returned: an answer, or an error.
+        """Send a request, and return it once it has a response or an error.
 
-        Waits, in the order of asking, while the link is full; not at all before the link runs, and after it was closed.
-        ``until`` is in the event loop's time. A question whose wait is cancelled is forgotten; if it was sent, the peer
-        is told, and what it has begun it ends. ``lease`` is the one under which the target is known.
+        Callers wait in FIFO order while the link is full. If the caller is cancelled, the peer is notified, but a
+        method that has started still finishes.
+
+        Args:
+            content: The request.
+            until: The deadline, on the event loop's clock.
+            idempotent: Resend it if the connection is lost.
+            target: The destination; by default the peer.
+            attempts: The count of earlier deliveries.
+            lease: The target node's lease as the sender knows it, or 0.
         """
         message, event = self._message(content, target, attempts), self._timers.new_wakeup()
         pending = AwaitedInvocation(message, event, idempotent=idempotent, until=until)
         pending.lease = lease
-        # Only a link of its own can be asked before it runs: one of a pool is started where it is made.
+        # Only a standalone link can be used before it runs; a pool starts its links as it creates them.
         if self._own_timers and self._scope is None and not (self._tasks.opened or self._in_flight.closed):
             pending.undelivered(ConfigurationError("the link is not running: use it inside 'async with'"))
             return pending
@@ -521,8 +530,7 @@ class Link(Openable):
             return pending
         timer: Timer = self._timers.add(until, pending)
         try:
-            # Whoever comes while others wait stands behind them, even where there is room for it: a small question
-            # would pass a large one again and again, and that one would wait until its time is up.
+            # Queue behind waiting callers even if this request fits, so that small requests cannot starve a large one.
             if not self._in_flight.has_room(pending.size) or self._admission.waiting:
                 await self._admission.wait(pending)
             if not pending.over:
@@ -532,16 +540,17 @@ class Link(Openable):
                 await pending.event.wait()
         finally:
             self._timers.cancel(timer)
-            # This runs for an answer, a timeout and a cancellation alike. What was cancelled leaves its room here. And
-            # what never left this node may be asked again whatever it does: "in time" is then about the sending, with
-            # the reason that kept it (a peer that is down, a link that is full), and not about an answer.
+            # This runs after a response, a timeout or a cancellation. A request that never left this node is safe to
+            # retry, and its timeout reports why it was not sent.
             queued = self._in_flight.withdraw(pending.message.message_id)
             if self._in_flight.forsaken:
                 self._work.set()
             if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
                 pending.reached = False
                 sent = "sent again" if pending.repeated else "sent"
-                pending.error = OrbitTimeout(f"the invocation was not {sent} in time; the last reason: {self._reason}")
+                pending.error = OrbitTimeout(
+                    f"timed out before the invocation was {sent}; the last error: {self._reason}"
+                )
             if self._admission.waiting:
                 self._admission.advance()
         return pending
@@ -557,29 +566,37 @@ class Link(Openable):
         lease: int = 0,
         **old: ReplyTo,
     ) -> None:
-        """Pass on a question of another node. Never blocks: it is refused when the link is full."""
+        """Forward another node's request. Never blocks: it is rejected if the link is full.
+
+        Args:
+            content: The request.
+            reply_to: Receives the response.
+            until: The deadline, on the event loop's clock.
+            target: The destination; None for the peer.
+            attempts: The count of earlier deliveries.
+            lease: The target node's lease as the sender knows it, or 0.
+        """
         if old or reply_to is MISSING:
             reply_to = take_renamed("Link.relay", "asker", "reply_to", reply_to, old)
-        # Refused and not made to wait: it is the session's reading task that relays, and with it all that the other
-        # node sends would wait. That node holds the invocation still, and tries again after its backoff.
+        # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
         pending = RelayedInvocation(self._message(content, target, attempts), reply_to, until, self._forget)
         pending.lease = lease
         greedy = self._is_greedy(pending.client)
         if greedy or self._admission.waiting or not self._in_flight.has_room(pending.size):
-            pending.undelivered(Overloaded(f"{len(self._in_flight)} questions wait for {self._name}; it is full"))
+            pending.undelivered(Overloaded(f"the link to {self._name} is full ({len(self._in_flight)} requests)"))
             return
         pending.timer = self._timers.add(until, pending)
         self._submit(pending)
 
     def _is_greedy(self, client: str | None) -> bool:
-        """Count a question that is sent on for a client; whether that leaves less to others than it has itself."""
+        """Count a forwarded request of a client, and return whether that client now holds more than is still free."""
         if client is None:
             return False
         self._relayed[client] += 1
         return self._relayed[client] > self.settings.max_pending - len(self._in_flight)
 
     def _forget(self, pending: RelayedInvocation) -> None:
-        """A relayed question is over: it must not stay in the queue, nor in the timers."""
+        """Remove a finished forwarded request from the queue and the timers."""
         if pending.client is not None:
             self._relayed[pending.client] -= 1
             if not self._relayed[pending.client]:
@@ -591,14 +608,14 @@ class Link(Openable):
             self._timers.cancel(pending.timer)
 
     async def info(self, *, timeout: Timeout = None) -> NodeId:
-        """Ask the peer, in the stream, who it is. Raises :class:`OrbitTimeout` or :class:`NetworkError`."""
+        """Request the peer's node ID over the stream. Raises :class:`OrbitTimeout` or :class:`NetworkError`."""
         until = anyio.current_time() + (self.settings.timeout if timeout is None else timeout_of(timeout))
         answer = await self.ask(InfoRequest(), until=until, idempotent=True)
         if isinstance(answer.content, InfoResponse):
             return answer.content.node_id
-        error, answer.error = answer.error, None  # kept, it would hold this frame
+        error, answer.error = answer.error, None  # avoid a reference cycle through the traceback
         try:
-            raise error or ConnectionLost(f"{self._name} did not say who it is")
+            raise error or ConnectionLost(f"{self._name} did not identify itself")
         finally:
             del error
 
@@ -620,7 +637,7 @@ class Link(Openable):
         return str(self.peer or self.target)
 
     def __repr__(self) -> str:
-        questions = self._in_flight
-        queued, sent = questions.queued, len(questions) - questions.queued
-        state = ("ending" if questions else "closed") if questions.closed else "open" if self._open else "down"
+        requests = self._in_flight
+        queued, sent = requests.queued, len(requests) - requests.queued
+        state = ("ending" if requests else "closed") if requests.closed else "open" if self._open else "down"
         return f"<Link to {self._name} {state}, {queued} queued, {sent} in flight>"

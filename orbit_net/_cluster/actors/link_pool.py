@@ -1,4 +1,4 @@
-"""The links of one node, one to each peer that it has talked to."""
+"""A node's links to its peers, one per peer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class LinkPool:
-    """Opens links at their first use, and again where the directory names another address."""
+    """Opens a link on first use, and replaces it when the peer's address changes."""
 
     def __init__(
         self,
@@ -47,22 +47,22 @@ class LinkPool:
         self._closed = False
 
     def start(self, tasks: Tasks) -> None:
-        """Name the task group that links run in."""
+        """Set the task group in which the links run."""
         self._tasks = tasks
         tasks.start_soon(self.timers.run)
         tasks.start_soon(self.channels.watch)
 
     def get(self, node_id: NodeId) -> Link | None:
-        """Return the link to a node if there is one."""
+        """Return the link to a node, or None."""
         return self._links.get(node_id)
 
     async def open(self, node_id: NodeId) -> Link:
-        """Return the link to a node at the address that the directory has now.
+        """Return a link to a node's current address.
 
-        Raises :class:`NodeNotFound`, and :class:`ConfigurationError` for an address that is not for the node's ``tls``.
+        Raises :class:`NodeNotFound`, or :class:`ConfigurationError` if the address conflicts with the TLS settings.
         """
         target = await self._directory.resolve_node(node_id)
-        # Looked for after the wait: another invocation may have opened it meanwhile.
+        # Check after the await: another invocation may have opened the link meanwhile.
         link = self._links.get(node_id)
         if link is not None and link.target == target:
             return link
@@ -91,7 +91,9 @@ class LinkPool:
         return new
 
     def retire(self, node_id: NodeId) -> None:
-        """Send nothing more to a node that has gone; what it does not answer is tried elsewhere where that is safe."""
+        """Retire the link to a node that has stopped. Its unanswered requests are retried elsewhere where that
+        is safe.
+        """
         link = self._links.pop(node_id, None)
         if link is not None:
             link.retire()

@@ -1,4 +1,4 @@
-"""The invocations that wait for one actor, and which of them is next. Time is an argument."""
+"""An actor's mailbox: FIFO normally, LIFO under overload. The current time is an argument."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
 
 
-_LATE: Final = Failure("its caller's time was up before the method began")
+_LATE: Final = Failure("the caller's deadline expired before the method started")
 
 
 class Turn(NamedTuple):
-    """One invocation in a mailbox; its ``arguments`` are None until they are read, which is when its method begins."""
+    """One invocation in a mailbox. ``arguments`` is None until they are parsed, just before the method starts."""
 
     invocation: Invocation
     reply_to: ReplyTo
@@ -28,12 +28,12 @@ class Turn(NamedTuple):
 
     @property
     def callers(self) -> tuple[AddressableReference, ...]:
-        """The actors on other nodes whose methods wait for it."""
+        """The remote actors that wait for this invocation."""
         return self.invocation.callers if self.reply_to.wanted else ()
 
     @property
     def caller(self) -> WaitChain | None:
-        """What waits for it on this node."""
+        """The local call chain that waits for this invocation, or None."""
         return self.reply_to.caller if isinstance(self.reply_to, AwaitedInvocation) and self.reply_to.wanted else None
 
     @property
@@ -44,22 +44,21 @@ class Turn(NamedTuple):
 
 
 class Mailbox:
-    """Oldest first, as long as everybody gets a turn in time; after somebody did not, newest first until nobody waits.
+    """A queue that is FIFO until an invocation expires in it, and then LIFO until it is empty (adaptive LIFO).
 
-    An actor that is asked for more than it can do keeps its callers waiting for as long as they can wait. Whoever is
-    next then has hardly any time left, and nearly every answer comes too late. Asked for five times what it can do, an
-    actor answered 25 % of what it could have in time by the one order, and 98 % by the other.
+    Under sustained overload, FIFO always picks the invocation with the least time left, so almost every response is
+    late. LIFO answers as many in time as the actor can serve.
     """
 
     __slots__ = ("_overloaded", "turns")
 
     def __init__(self) -> None:
         self.turns: deque[Turn] = deque()
-        """Those who wait, in the order of arrival; a new one is put at the end."""
+        """The queued invocations in arrival order."""
         self._overloaded = False
 
     def take(self, now: float) -> Turn | None:
-        """Return the next turn; None when nobody waits any more."""
+        """Return the next invocation whose caller still waits, or None."""
         turns = self.turns
         while turns:
             turn = turns.pop() if self._overloaded else turns.popleft()
@@ -70,17 +69,17 @@ class Mailbox:
         return None
 
     def sweep(self, now: float) -> None:
-        """Take out the oldest, as far as nobody waits for them: they take the room of others."""
+        """Drop the expired and abandoned invocations at the head of the queue."""
         turns = self.turns
         while turns and not self._is_due(turns[0], now):
             turns.popleft()
 
     def _is_due(self, turn: Turn, now: float) -> bool:
-        """Whether somebody waits for a turn; one that comes too late is answered here."""
+        """Return whether an invocation should still run. An expired one is failed here."""
         wanted = turn.reply_to.wanted
         if not wanted:
             dropped(turn.reply_to)
-        if now < getattr(turn.reply_to, "until", math.inf):  # a user's own need not have a deadline
+        if now < getattr(turn.reply_to, "until", math.inf):  # a user's ReplyTo need not have a deadline
             return wanted
         self._overloaded = True
         if wanted:
@@ -88,7 +87,7 @@ class Mailbox:
         return False
 
     def let_go(self) -> None:
-        """Take out all for which nobody waits."""
+        """Drop all abandoned invocations."""
         for _ in range(len(self.turns)):
             turn = self.turns.popleft()
             if turn.reply_to.wanted:
@@ -97,6 +96,6 @@ class Mailbox:
                 dropped(turn.reply_to)
 
     def empty(self, answer: Failure | InvocationFailure) -> None:
-        """Answer everybody."""
+        """Fail all queued invocations with ``answer``."""
         while self.turns:
             self.turns.popleft().reply_to.answer(answer)

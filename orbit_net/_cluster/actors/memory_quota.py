@@ -1,4 +1,4 @@
-"""How much memory the questions of others may take until they are answered, and how it is shared. Pure."""
+"""The memory quota for unanswered invocations: size estimates, and fair sharing among peers. No I/O."""
 
 from __future__ import annotations
 
@@ -11,96 +11,95 @@ if TYPE_CHECKING:
     from orbit_net.model import Invocation
 
 
-_QUESTION: Final = 4_096
-"""Bytes of a question beside its text: it takes 850, and small arguments up to 2,900."""
+_REQUEST_OVERHEAD: Final = 4_096
+"""Fixed bytes per request: about 850 of overhead, and up to 2,900 for small arguments."""
 _CALLER: Final = 256
-"""Bytes of an actor that waits for it, beside its name; a pair of observers takes less, beside its text."""
+"""Bytes per listed caller or trace context pair, in addition to its text."""
 _SMALL: Final = 64
-"""Characters of small arguments."""
+"""Maximum characters of arguments that count as small."""
 
-# Measured with CPython: ``[[0],[0],`` takes 24 bytes for each of its characters, ``{"":[]},`` 31, ``[[[[]]]],`` 36,
-# numbers 3 to 9, long texts 2. What is counted here is never less, and for records of everyday twice as much. On PyPy
-# most take less; integers of many digits, and objects of which each has names of its own, up to three times as much.
+# On CPython, parsed JSON takes this many bytes per character: ``[[0],[0],`` 24, ``{"":[]},`` 31, ``[[[[]]]],`` 36,
+# numbers 3 to 9, long strings 2. The estimate is never lower, and about twice as high for typical records. On PyPy most
+# take less, but very long integers and objects with unique keys take up to three times as much.
 _VALUE: Final = 36
-"""Bytes of a number and of its place in a list."""
+"""Bytes of a number and its list slot."""
 _LIST: Final = 88
 _OBJECT: Final = 144
 _MEMBER: Final = 40
-"""Bytes of a place in an object, while that grows."""
+"""Bytes of a dict entry, including growth."""
 _QUOTE: Final = 28
-"""Half of what a text takes beside its characters."""
+"""Half of a string object's overhead."""
 
 _STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
-"""A string of JSON. One that does not end goes on to the end of the text, or each quote in it would be tried anew."""
+"""A JSON string. An unterminated one matches to the end of the text, which avoids quadratic rescanning."""
 _LONG: Final = 64
-"""Characters between two quotes, on average."""
+"""The average characters per quote above which a text counts as having long strings."""
 
 
 def footprint(invocation: Invocation, size: int, *, precise: bool = False) -> int:
-    """Return how many bytes an unanswered invocation takes at most, which came in a message of ``size`` bytes.
+    """Return an upper bound for the memory of an invocation that arrived in a message of ``size`` bytes.
 
-    That is so while its method runs; before, its arguments are text. A million characters take 2 ms. ``precise`` looks
-    through long strings for what only seems to be values there, and takes two or three times as long.
+    The bound covers the parsed arguments. The estimate takes 2 ms per million characters. ``precise`` ignores
+    punctuation inside long strings, and takes two to three times as long.
     """
     text = invocation.arguments
-    size += _QUESTION
+    size += _REQUEST_OVERHEAD
     if invocation.callers:
         size += _CALLER * len(invocation.callers)
     if invocation.context:
         size += _CALLER * len(invocation.context)
     if len(text) <= _SMALL:
         return size
-    # One wide character makes all of them wide, and only Python knows without a look at each (PEP 393).
+    # One wide character widens the whole string (PEP 393), and its size shows that without a scan.
     characters = len(text)
     width = getsizeof(text, 0) // characters or _utf8_width(text)
     values = _values(text)
-    # Many short strings would take ten times as long, and hide little; and where little was counted, none do.
+    # Stripping many short strings is slow and gains little, and so does stripping when the estimate is already low.
     if precise and values > characters // _LONG and text.count('"') * _LONG < characters:
         values = _values(_STRING.sub('""', text))
-    # The text is there twice, as such and in its strings; once with a byte for each character is in the message.
+    # The text exists twice, raw and as parsed strings. ``size`` already includes one byte per character.
     return size + (2 * width - 1) * characters + values
 
 
 def _utf8_width(text: str) -> int:
-    """Return the bytes of a character, rounded up, where Python tells no sizes: PyPy keeps texts in UTF-8."""
+    """Return the average UTF-8 bytes per character, rounded up. PyPy stores strings so and reports no sizes."""
     return -(-len(text.encode(errors="surrogatepass")) // len(text))
 
 
 def _values(text: str) -> int:
-    """Return what the values take beside their characters."""
+    """Estimate the overhead of the parsed values, excluding their characters."""
     count = text.count
     size = _VALUE * count(",") + _LIST * count("[") + _QUOTE * count('"')
     return size + _OBJECT * count("{") + _MEMBER * count(":")
 
 
 MOST_UNANSWERED: Final = 536_870_912
-"""Bytes of all questions of others together: 512 MiB, which is a hundred thousand small ones."""
+"""The default quota for all peers together: 512 MiB, or about 100,000 small requests."""
 
 _OF_CLIENTS: Final = 4
-"""All clients together have this part of it, so that the nodes of a cluster can always talk to each other."""
+"""Clients together get a quarter of the quota, so that nodes can always reach each other."""
 
 _CLIENT: Final = 5
-"""A client may have this part of what it leaves to others: 21 MiB when it is alone, or 5,000 small questions."""
+"""A client may hold a fifth of the clients' free quota: 21 MiB, or 5,000 small requests, if it is alone."""
 
 _NODE: Final = 3
-"""The same for a node: 128 MiB, more than its link sends at once."""
+"""A node may hold a third of the free quota: 128 MiB if it is alone, more than its link has in flight."""
 
 _STREAM: Final = 4
-"""One stream may have four fifths of what its peer may, so that the peer's other streams are not left out."""
+"""One stream may hold four fifths of its peer's share, which leaves some for the peer's other streams."""
 
 _VALUES: Final = 3
-"""Answers may take so many times as much as questions: their methods have run, and cannot be asked to wait."""
+"""Responses may use three times a peer's share, because their methods have already run."""
 
-_LEAST: Final = 65_536
-"""Bytes that everybody may have, however little is left: there are not many more peers than connections."""
+_MIN_SHARE: Final = 65_536
+"""Bytes that every peer may hold, however little is free. The connection limit bounds the total."""
 
 
 class Budget:
-    """``limit`` bytes for what others have asked and this node has not answered.
+    """A quota of ``limit`` bytes for the requests that this node has received and not answered.
 
-    Each peer may have a part of what it leaves free. So whoever is greedy leaves room for those who come after it, and
-    nothing need be known of who will come (Choudhury and Hahne, *Dynamic queue length thresholds for shared-memory
-    packet switches*, 1998).
+    Each peer may hold a fraction of what is free, so a greedy peer always leaves capacity for later ones (Choudhury and
+    Hahne, *Dynamic queue length thresholds for shared-memory packet switches*, 1998).
     """
 
     __slots__ = ("_allowances", "clients", "held", "limit")
@@ -109,11 +108,11 @@ class Budget:
         self.limit = limit
         self.held = 0
         self.clients = 0
-        """What of it clients hold, and not nodes."""
+        """The bytes held by clients, as opposed to nodes."""
         self._allowances: WeakValueDictionary[tuple[str, bool], Allowance] = WeakValueDictionary()
 
     def allowance(self, peer: str, *, client: bool) -> Allowance:
-        """Return what the peer of that name has; it is forgotten with the last stream and the last question."""
+        """Return a peer's allowance. It is discarded with the peer's last stream and request."""
         found = self._allowances.get((peer, client))
         if found is None:
             found = self._allowances[peer, client] = Allowance(self, client=client)
@@ -124,7 +123,7 @@ class Budget:
 
 
 class Allowance:
-    """What one peer has of a budget, by all its streams."""
+    """One peer's share of a :class:`Budget`, across all its streams."""
 
     __slots__ = ("__weakref__", "_budget", "_client", "held")
 
@@ -135,28 +134,28 @@ class Allowance:
 
     @property
     def most(self) -> int:
-        """Bytes that the peer may have when nobody else has any."""
+        """The bytes that the peer may hold if no other peer holds any."""
         limit = self._budget.limit
-        return max(_LEAST, limit // _OF_CLIENTS // (_CLIENT + 1) if self._client else limit // (_NODE + 1))
+        return max(_MIN_SHARE, limit // _OF_CLIENTS // (_CLIENT + 1) if self._client else limit // (_NODE + 1))
 
     @property
     def room(self) -> int:
-        """Bytes that the peer may have beside what it has, about."""
+        """The approximate further bytes that the peer may hold."""
         return self._left(0)
 
     def _left(self, size: int) -> int:
-        """Return what the peer may have beyond a question of ``size`` bytes: less than nothing for one too many."""
+        """Return the bytes left after a request of ``size`` bytes. It is negative if the request does not fit."""
         budget, held = self._budget, self.held + size
         if self._client:
             left = (budget.limit // _OF_CLIENTS - budget.clients - size) // _CLIENT - held
         else:
             left = (budget.limit - budget.held - size) // _NODE - held
-        return left if left >= 0 or held > _LEAST else _LEAST - held
+        return left if left >= 0 or held > _MIN_SHARE else _MIN_SHARE - held
 
     def take(self, size: int, held: int) -> bool:
-        """Have a question take ``size`` bytes, if there is room; ``held`` is what its stream has already."""
+        """Charge a request of ``size`` bytes if it fits. ``held`` is what its stream already holds."""
         left = self._left(size)
-        if left < 0 or (held > _STREAM * left and self.held + size > _LEAST):
+        if left < 0 or (held > _STREAM * left and self.held + size > _MIN_SHARE):
             return False
         self.held += size
         self._budget.held += size
@@ -165,15 +164,15 @@ class Allowance:
         return True
 
     def keep(self, size: int) -> bool:
-        """Have an answer take ``size`` bytes until it is sent, if there is room."""
+        """Charge a response of ``size`` bytes if it fits."""
         held = self.held + size
-        if held > _LEAST and (self._left(size) + held) * _VALUES < held:
+        if held > _MIN_SHARE and (self._left(size) + held) * _VALUES < held:
             return False
         self.give(-size)
         return True
 
     def give(self, size: int) -> None:
-        """Take back what a question or an answer had."""
+        """Release ``size`` bytes."""
         self.held -= size
         self._budget.held -= size
         if self._client:

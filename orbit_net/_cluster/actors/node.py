@@ -1,4 +1,4 @@
-"""One node of a cluster of actors: its own actors, its links to the others, and the way between."""
+"""The actor node, which combines local actors, links to peers and routing."""
 
 from __future__ import annotations
 
@@ -62,22 +62,26 @@ Actor = TypeVar("Actor")
 
 @set_module("orbit_net.messaging")
 class ActorNode(Openable):
-    """Hosts actors, and invokes actors wherever they live.
+    """Hosts actors, and invokes actors on any node of the cluster.
 
-    ``directory`` says who owns which actor; serve :attr:`service` with a :class:`~orbit_net.server.Server` so that the
-    other nodes reach this one. ``tls`` and ``interceptors`` are for what this node opens to others, as in
-    :class:`~orbit_net.client.Channel`: one stream to each, and a call that tells its status; the server has its own.
-    Needs ``async with``, which owns the node's tasks; leaving the block ends at once what is open: call :meth:`drain`
-    before to have its actors move and nothing lost.
+    Serve :attr:`service` with a :class:`~orbit_net.server.Server` so that other nodes can reach this one. Use it with
+    ``async with``. Exiting fails pending work immediately; call :meth:`drain` first for a graceful shutdown.
 
-    ``security`` says who may speak for a node and what strangers may do, and has the ``tls``; with a secret, its
-    ``service`` is for the server as well. Without it whoever reaches the server is believed to be the node that he says
-    he is, and told from a client by the ``directory`` alone.
-
-    ``max_in_flight`` questions of one peer are read and not answered: more than its link has under way
-    (``LinkSettings.max_pending``), or some would lie unread until their callers have gone, and be carried out then.
-    Those of all peers together take ``max_unanswered`` bytes at the most, of which a client gets less than a node
-    (:class:`~orbit_net._cluster.actors.memory_quota.Budget`).
+    Args:
+        node_id: This node's ID.
+        directory: Determines which node owns each actor.
+        settings: Timeouts and limits of invocations and links.
+        actors: Limits and timeouts of the local actors.
+        tls: TLS settings for outgoing connections.
+        interceptors: Client interceptors for outgoing streams and status calls.
+        connector: Opens a byte stream to an address, instead of a socket.
+        random: Source of the backoff jitter.
+        max_in_flight: Maximum unanswered requests per peer stream. Keep it above the peers'
+            ``LinkSettings.max_pending``, or unread requests could run after their callers have given up.
+        max_unanswered: Memory limit in bytes for the unanswered requests of all peers. Clients get a smaller share than
+            nodes.
+        security: Authenticates nodes and authorizes invocations, and has its own TLS settings. With a shared secret,
+            also serve ``security.service``. Without it, a peer's claimed node ID is trusted.
 
     Example::
 
@@ -110,7 +114,7 @@ class ActorNode(Openable):
         self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
         self._lookup = lookup = Lookup(directory)
         self.actors = ActorServer(
-            settings=actors, release=self._let_go, redeliver=self._deliver_late, has_room=lookup.has_room
+            settings=actors, release=self._release, redeliver=self._deliver_late, has_room=lookup.has_room
         )
         self._random = random or Random()
         channels = ChannelFactory(
@@ -145,7 +149,7 @@ class ActorNode(Openable):
 
     @property
     def status(self) -> NodeStatus:
-        """Whether the node takes actors (ACTIVE), leaves (DRAINING) or has left."""
+        """The node's status: ACTIVE, DRAINING or STOPPED."""
         return self._router.status
 
     @status.setter
@@ -154,7 +158,7 @@ class ActorNode(Openable):
 
     @property
     def service(self) -> OrbitConnectionService:
-        """What the other nodes call; one of the services of a server."""
+        """The gRPC service that other nodes call. Add it to a server."""
         return self._service
 
     def register(
@@ -164,7 +168,7 @@ class ActorNode(Openable):
         name: str | None = None,
         factory: Callable[[AddressableReference], Any] | None = None,
     ) -> None:
-        """Host actors of a class; see :meth:`ActorServer.register`."""
+        """Register an actor class on this node; see :meth:`ActorServer.register`."""
         self.actors.register(actor_class, name=name, factory=factory)
 
     def ref(
@@ -176,9 +180,14 @@ class ActorNode(Openable):
         idempotent: Sequence[str] = (),
         via: Sequence[NodeId] = (),
     ) -> ActorRef:
-        """Return a reference to an actor, wherever it lives; see :class:`ActorRef`.
+        """Return a reference to an actor on any node.
 
-        A class stands for its name, and for the methods that it marks as :func:`idempotent`.
+        Args:
+            actor_type: The type name, or the class, whose :func:`idempotent` marks then apply.
+            key: The actor's key.
+            timeout: The limit for each invocation. The default is that of the link settings.
+            idempotent: Further methods that may be retried after a lost connection.
+            via: Nodes to route the invocations through, in order.
         """
         name = actor_type if isinstance(actor_type, str) else actor_type.__name__
         reference = AddressableReference(name, key_of(key))
@@ -186,13 +195,13 @@ class ActorNode(Openable):
         return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
 
     def proxy(self, actor_class: type[Actor], key: Key | str | int | None = None, *, timeout: Timeout = None) -> Actor:
-        """Return an object with the methods of ``actor_class`` that run where the actor lives."""
+        """Return a typed proxy whose methods invoke the actor on whichever node hosts it."""
         return cast("Actor", ActorProxy(actor_class, self.ref(actor_class, key, timeout=timeout)))
 
-    # --- life ------------------------------------------------------------------------------------
+    # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Host actors and invoke them. Raises :class:`ConfigurationError` the second time."""
+        """Start hosting and invoking actors. Raises :class:`ConfigurationError` if the node is reopened."""
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()
@@ -200,19 +209,18 @@ class ActorNode(Openable):
         self._invoker.start()
         self._tasks.start_soon(self._deadlocks.run)
         self._unsubscribe = self.directory.subscribe(self._node_changed)
-        # The directory may have served an earlier node, which has heard of others that left, or has left itself.
+        # The directory may be reused from an earlier node object, and already have departures.
         self._lookup.node_status(self.node_id, self.status)
         for info in self._lookup.nodes():
             self._node_changed(info.id, info.status)
         return self
 
     async def aclose(self) -> None:
-        """Stop at once: invocations that wait fail, actors are deactivated. Use :meth:`drain` before it to finish."""
+        """Stop immediately: pending invocations fail and actors are cancelled. See :meth:`drain`."""
         if self._unsubscribe is not None:
             self._unsubscribe()
         self.status = NodeStatus.STOPPED
-        # From the outside in: nothing is asked any more, questions to other nodes fail, the actors that wait for them
-        # end, and last of all those who wait for an actor here.
+        # Stop new invocations, fail remote ones, end the actors that wait for those, and finally fail local callers.
         self._invoker.stop()
         self._links.close()
         try:
@@ -224,20 +232,19 @@ class ActorNode(Openable):
             self._invoker.close()
 
     async def announce(self) -> None:
-        """Tell the other nodes of a static directory this node's status; one that is not reached is left out."""
+        """Announce this node's status to the other nodes of a static directory, skipping unreachable ones."""
         timeout = self.settings.connect_timeout
         await announce(self.node_id, self.status, self.directory, timeout, self._links.channels)
 
     async def drain(self) -> None:
-        """Leave the cluster with nothing lost: deactivate every actor, send on what comes for them, end the streams.
+        """Leave the cluster gracefully: deactivate all actors, forward their new invocations, and end the streams.
 
-        Returns when no stream is open any more; then drain the server. Invocations that callers of this node wait for
-        go on. Cancellation leaves the node draining.
+        Returns when no stream is open; drain the server next. This node's own pending invocations continue. After a
+        cancellation the node stays DRAINING.
         """
         self.status = NodeStatus.DRAINING
-        # First the others are told, so that they look elsewhere for an actor that they do not find here. Then the
-        # actors write their state and go, while what still comes for them is sent after them; and the streams end when
-        # nobody has a question open in them.
+        # Publish the status first, so that new actors are placed elsewhere. Then deactivate the actors, and end each
+        # stream once its requests are answered.
         await self.directory.set_status(NodeStatus.DRAINING)
         await self.actors.drain()
         await self.announce()
@@ -258,11 +265,11 @@ class ActorNode(Openable):
         self._departures.see(node_id, status)
         self._handover.node_changed(node_id, status)
 
-    async def _let_go(self, reference: AddressableReference) -> None:
+    async def _release(self, reference: AddressableReference) -> None:
         await self._lookup.release(reference)
         self._handover.deactivated(reference)
 
-    # --- what comes in ---------------------------------------------------------------------------
+    # --- inbound messages ------------------------------------------------------------------------
 
     def _receive(self, message: WireMessage, received: Received) -> None:
         if not isinstance(message.content, Invocation):
@@ -270,7 +277,7 @@ class ActorNode(Openable):
             return
         match route(self.node_id, message):
             case Deliver() if self._is_other(received.lease):
-                received.answer(Failure(f"{self.node_id} does not live under the lease that it is known by"))
+                received.answer(Failure(f"the invocation is addressed to another incarnation of {self.node_id}"))
             case Deliver():
                 self._router.deliver(message.content, received, message.attempts, message.source)
             case Forward(node, target):
@@ -280,7 +287,7 @@ class ActorNode(Openable):
                 received.answer(Failure(reason))
 
     def _is_other(self, lease: int) -> bool:
-        """Whether the asking node means another life of this one, before or after it."""
+        """Return whether the sender addressed an earlier or later incarnation of this node."""
         return lease != 0 and self._lookup.leased and lease != self._lookup.incarnation_of(self.node_id)
 
     def _deliver_late(self, invocation: Invocation, reply_to: ReplyTo) -> None:
@@ -294,28 +301,35 @@ class ActorNode(Openable):
         idempotent: bool = False,
         via: Sequence[NodeId] = (),
     ) -> str:
-        """Run an invocation wherever its actor lives and return the value's JSON; see :meth:`ActorRef.invoke`.
+        """Run an invocation on its actor's node and return the result as JSON; see :meth:`ActorRef.invoke`.
 
-        What did not reach an actor is tried again until ``timeout`` (seconds; the settings' without it) or the deadline
-        of the call being handled, whichever is earlier. What reached one is not, unless it is ``idempotent``. Raises
-        :class:`ConfigurationError` at once before the node is entered and after it was left; what is under way when it
-        is left ends in :class:`ConnectionLost`.
+        An invocation that did not reach its actor is retried. One that did is retried only if it is idempotent.
+
+        Args:
+            invocation: The actor, method and JSON arguments.
+            timeout: The limit over all attempts. The deadline of the call being handled applies if it is earlier.
+            idempotent: Retry after a lost connection.
+            via: Nodes to route the invocation through, in order.
+
+        Raises:
+            ConfigurationError: The node is not open.
+            ConnectionLost: The node was closed meanwhile, or the outcome is unknown.
         """
         given = None if timeout is None else timeout_of(timeout)
         ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
         if observed.actors is not None:
-            from orbit_net._cluster.actors.actor_stats import reported  # noqa: PLC0415 - few observe
+            from orbit_net._cluster.actors.actor_stats import reported  # noqa: PLC0415 - loaded only when observed
 
             return await reported(invocation, ask)
         return await ask(invocation)
 
     def _here(self, invocation: Invocation, reply_to: ReplyTo) -> None:
-        """Take an invocation of a caller of this node for an actor that the directory gives to this node."""
+        """Deliver a local caller's invocation of an actor that the directory assigns to this node."""
         router, reference = self._router, invocation.reference
         if self.actors.hosts(reference) or (reference not in router.unresolved and router.may_activate(reference)):
             self.actors.submit(invocation, reply_to)
         else:
-            with free():  # the question to the directory may outlive the caller
+            with free():  # the directory lookup may outlive the caller
                 router.deliver(invocation, reply_to)
 
     def __repr__(self) -> str:

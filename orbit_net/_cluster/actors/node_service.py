@@ -1,4 +1,4 @@
-"""What an actor node serves to the others."""
+"""The connection service of an actor node, which adds routing and status queries."""
 
 from __future__ import annotations
 
@@ -33,14 +33,13 @@ if TYPE_CHECKING:
     from orbit_net.server import ServerStream
 
 
-_EXPOSED: Final = "they may invoke any actor and, by the name of a node, have actors looked for elsewhere"
+_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
 
 class NodeService(OrbitConnectionService):
-    """The connection service of an actor node: every message goes to the node, which routes it.
+    """The connection service of an actor node. It passes every message to the node for routing.
 
-    ``status`` tells that of the node; ``inquiry`` finds out that of others, where there is no ``security`` by which
-    they can be believed.
+    ``status`` returns the node's status. Without ``security``, ``inquiry`` verifies the statuses that peers announce.
     """
 
     def __init__(
@@ -60,7 +59,7 @@ class NodeService(OrbitConnectionService):
     ) -> None:
         super().__init__(
             node_id,
-            _nobody,
+            _unused_invoke,
             max_in_flight=max_in_flight,
             max_message=max_message,
             max_unanswered=max_unanswered,
@@ -83,7 +82,7 @@ class NodeService(OrbitConnectionService):
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
         """Return this node's ID and status and what else a peer requests; record the status that a peer announces."""
         call = current_call()
-        told = announcement(call.metadata)
+        announced = announcement(call.metadata)
         try:
             source = None if request.source is None else NodeIdConverter.from_proto(request.source)
             activating = list(map(AddressableReferenceConverter.from_proto, request.activating))
@@ -92,31 +91,31 @@ class NodeService(OrbitConnectionService):
         is_member = source is not None and self._gate.includes(source)
         if source is not None and is_member:
             self._gate.check(call, source)
-        elif told is None:
+        elif announced is None:
             reason = self._gate.authorize(call, call.peer)
             if reason is not None:
                 raise GRPCError(Status.PERMISSION_DENIED, reason)
-        if told is not None and self._gate.includes(told[0]):  # a client that leaves is nobody's business
-            await self._hear(call, *told)
+        if announced is not None and self._gate.includes(announced[0]):  # ignore announcements from clients
+            await self._on_announcement(call, *announced)
         info = await super().get_connection_info(request)
         info.status = NodeStatusConverter.to_proto(self._status())
-        if source is not None and activating and told is None:
+        if source is not None and activating and announced is None:
             info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=is_member)
         if request.waits and is_member:
             info.waits = self._deadlocks.report()
         return info
 
-    async def _hear(self, call: ServerStream[object, object], node_id: NodeId, status: NodeStatus) -> None:
+    async def _on_announcement(self, call: ServerStream[object, object], node_id: NodeId, status: NodeStatus) -> None:
         self._gate.check(call, node_id)
         if self._directory.leased:
-            return  # it knows better
+            return  # a directory with leases is authoritative
         if self._inquiry is None:
             self._directory.node_status(node_id, status)
         else:
             await self._inquiry.look(node_id)
 
     async def open_stream(self, stream: ServerStream[MessageProto, MessageProto]) -> None:
-        """Serve one peer until it ends its side, or this node leaves, and everything read is answered."""
+        """Serve one peer's stream until it half-closes or this node drains, and its requests are answered."""
         try:
             await self._serve(stream, self._receive)
             if self._status() is NodeStatus.ACTIVE:  # only its server drains: the actors are still here
@@ -130,5 +129,5 @@ class NodeService(OrbitConnectionService):
             await self._ended.wait()
 
 
-async def _nobody(request: object) -> str:
-    raise AssertionError("the node takes every message itself")
+async def _unused_invoke(request: object) -> str:
+    raise AssertionError("unreachable: the node handles every message itself")

@@ -1,4 +1,4 @@
-"""A question that a link carries, and what may become of it."""
+"""The outbound requests of a link, and their possible outcomes."""
 
 from __future__ import annotations
 
@@ -33,32 +33,31 @@ if TYPE_CHECKING:
 
 
 _OVERHEAD: Final = 128
-"""Bytes that a question takes beside its text, about."""
+"""Approximate bytes of a request, excluding its arguments."""
 
 
 def size_of(content: Content) -> int:
-    """Return about how many bytes a question occupies while it is queued."""
+    """Return the approximate size of a queued request in bytes."""
     arguments = getattr(content, "arguments", "")
     return len(arguments) + _OVERHEAD
 
 
 def oversize(content: Content, limit: int) -> ConfigurationError | None:
-    """Return why a question is too large for a message; the same wherever its actor lives."""
+    """Return the error for a request that exceeds the message limit, or None. Local calls have the same limit."""
     key = content.reference.key if isinstance(content, Invocation) else None
     if isinstance(key, StringKey) and len(key.key) > MAX_KEY:
         return ConfigurationError(f"the key of an actor has {len(key.key)} characters; at most {MAX_KEY} are allowed")
     size = size_of(content)
     if size <= limit:
         return None
-    return ConfigurationError(f"the invocation cannot be sent: {size} bytes are more than the {limit} of a message")
+    return ConfigurationError(f"the invocation cannot be sent: {size} bytes exceed max_message ({limit})")
 
 
 class PendingInvocation:
-    """A question in a link; exactly one of the three ends comes, and later ones have no effect.
+    """A request on a link. Its first outcome is final, and later ones are ignored.
 
-    ``until`` is when nobody waits for the answer any more, in the event loop's seconds, and ``lease`` the one under
-    which the target is known; 0 where it has none. ``client`` is the host of the client that asks; None where that is
-    a node.
+    ``until`` is its deadline on the event loop's clock. ``lease`` is the target's lease as the sender knows it, or 0.
+    ``client`` is the host of the calling client, or None for a node.
     """
 
     __slots__ = ("client", "idempotent", "lease", "message", "over", "repeated", "size", "submitted", "until")
@@ -75,37 +74,37 @@ class PendingInvocation:
         self.repeated = False
 
     def again(self) -> None:
-        """Count one more attempt, after one that may have been carried out."""
+        """Count a retry after an attempt that may have run."""
         self.repeated = True
         self.message = replace(self.message, attempts=self.message.attempts + 1)
 
     def read(self, received: WireMessage | MessageProto, peer: str) -> None:
-        """Take an answer as it has come from ``peer``."""
+        """Handle the response from ``peer``."""
         try:
             message = opened(received)
         except DecodeError as error:
             self.lost(error)
             return
         content = message.content
-        if isinstance(content, (Invocation, InfoRequest)):  # one version of Orbit-RS sends them back
-            content = refusal(f"{peer} has sent the message back; it runs no actors")
+        if isinstance(content, (Invocation, InfoRequest)):  # one version of Orbit-RS echoes requests
+            content = refusal(f"{peer} echoed the message; it does not host actors")
         self.answer(content, message.source)
 
     def answer(self, content: Content, source: NodeId | None = None) -> None:
-        """The peer has answered."""
+        """Complete the request with the peer's response."""
 
     def undelivered(self, reason: OrbitError) -> None:
-        """It did not reach an actor, and never will by this link."""
+        """Fail the request as not having reached an actor."""
 
     def lost(self, reason: OrbitError) -> None:
-        """It was sent, and nobody knows what became of it."""
+        """Fail the request as sent, with an unknown outcome."""
 
     def expire(self) -> None:
-        """Its time is up."""
+        """Fail the request because its deadline has passed."""
 
 
 class AwaitedInvocation(PendingInvocation):
-    """A question that a task of this node waits for: ``event`` is set at the end."""
+    """A request for which a local task waits. ``event`` is set when it completes."""
 
     __slots__ = ("caller", "content", "error", "event", "reached", "source")
 
@@ -120,39 +119,39 @@ class AwaitedInvocation(PendingInvocation):
 
     @property
     def wanted(self) -> bool:
-        """Whether a task still waits."""
+        """Whether the caller is still waiting."""
         return not self.over
 
     @property
     def may_have_run(self) -> bool:
-        """Whether a method may have run by it, though no value has come."""
+        """Whether the method may have run, although no result has arrived."""
         return self.repeated or (self.reached and not isinstance(self.content, Failure))
 
     def answer(self, content: Content, source: NodeId | None = None) -> None:
-        """Keep the answer and wake the waiting task."""
-        # An answer and the end of the time may come in one turn of the loop: the first one stands.
+        """Store the response and wake the caller."""
+        # The response and the timeout can arrive in the same loop iteration; the first one wins.
         if not self.over:
             self.content, self.source = content, source
             self._end()
 
     def undelivered(self, reason: OrbitError) -> None:
-        """Keep the reason; :attr:`reached` tells that trying again is safe."""
+        """Store the error, and clear :attr:`reached` to show that a retry is safe."""
         if not self.over:
             self.reached = False
             self.error = reason
             self._end()
 
     def lost(self, reason: OrbitError) -> None:
-        """Keep the reason."""
+        """Store an error that reports an unknown outcome."""
         if not self.over:
-            self.error = ConnectionLost(f"the invocation was sent and may have been carried out: {reason}")
+            self.error = ConnectionLost(f"the invocation was sent and may have been executed: {reason}")
             self.error.__cause__ = reason
             self._end()
 
     def expire(self) -> None:
-        """Keep a timeout."""
+        """Store a timeout error."""
         if not self.over:
-            self.error = OrbitTimeout("no answer came in time; the invocation may have been carried out")
+            self.error = OrbitTimeout("timed out waiting for a response; the invocation may have been executed")
             self._end()
 
     def _end(self) -> None:
@@ -161,14 +160,14 @@ class AwaitedInvocation(PendingInvocation):
 
 
 class RelayedInvocation(PendingInvocation):
-    """A question of another node that this one passes on; how it ends is told to that node."""
+    """A request forwarded for another node, to which its outcome is relayed."""
 
     __slots__ = ("_forget", "_reply_to", "timer")
 
     def __init__(
         self, message: Message, reply_to: ReplyTo, until: float, forget: Callable[[RelayedInvocation], None]
     ) -> None:
-        # Whether it may be repeated is known to the node that asks, not here.
+        # Only the original sender knows whether it is idempotent.
         super().__init__(message, idempotent=False, until=until)
         self._reply_to = reply_to
         self._forget = forget
@@ -178,28 +177,28 @@ class RelayedInvocation(PendingInvocation):
         self.timer: Timer | None = None
 
     def answer(self, content: Content, source: NodeId | None = None) -> None:
-        """Pass the answer back, with the node that gave it."""
+        """Relay the response, with the node that produced it."""
         self._end(content, source)
 
     def undelivered(self, reason: OrbitError) -> None:
-        """Say that nothing reached an actor."""
-        # What cannot be sent at all cannot be sent the next time either.
+        """Report that the request did not reach an actor."""
+        # A request that cannot be encoded would fail again.
         final = isinstance(reason, ConfigurationError)
         failure = Failure(str(reason), full=isinstance(reason, Overloaded))
         self._end(InvocationFailure(str(reason), PLATFORM) if final else failure)
 
     def lost(self, reason: OrbitError) -> None:
-        """Say that the method may have run."""
-        self._end(InvocationFailure(f"sent on and lost: {reason}", LOST))
+        """Report that the method may have run."""
+        self._end(InvocationFailure(f"the connection was lost after forwarding: {reason}", LOST))
 
     def expire(self) -> None:
-        """Say that the next node took too long."""
-        self._end(InvocationFailure("the next node did not answer in time", TIMED_OUT))
+        """Report that the next node timed out."""
+        self._end(InvocationFailure("the forwarded invocation timed out", TIMED_OUT))
 
     def let_go(self) -> None:
-        """Withdraw it where nobody waits for it."""
+        """Cancel the forwarded request if its sender has abandoned it."""
         if not (self.over or self._reply_to.wanted):
-            self._forget(self)  # while it is not over: then the next node is told
+            self._forget(self)  # before marking it done, so that the next node is notified
             self.over = True
             dropped(self._reply_to)
 

@@ -1,4 +1,4 @@
-"""What callers hold of an actor: a reference that invokes, and a proxy with the methods of the actor's class."""
+"""Client-side handles of an actor: an untyped reference, and a proxy with the methods of its class."""
 
 from __future__ import annotations
 
@@ -26,10 +26,14 @@ class _Node(Protocol):
 
 @set_module("orbit_net.messaging")
 class ActorRef:
-    """One actor, wherever it lives. Cheap to make and to keep.
+    """A lightweight handle that invokes one actor by method name. Get one from :meth:`ActorNode.ref`.
 
-    ``timeout``: seconds (or a timedelta) for each invocation, None for the node's own; ``idempotent``: the names of
-    the methods that may run twice; ``via``: the nodes that its messages pass on their way, in order.
+    Args:
+        node: The node that sends the invocations.
+        reference: The actor.
+        timeout: The limit for each invocation, or None for the node's default.
+        idempotent: The methods that may be retried after a lost connection.
+        via: Nodes to route the invocations through, in order.
     """
 
     __slots__ = ("_node", "idempotent", "reference", "timeout", "via")
@@ -50,25 +54,27 @@ class ActorRef:
         self.via = tuple(via)
 
     async def invoke(self, method: str, /, *positional: Any, **named: Any) -> Any:
-        """Run a method of the actor and return its value, both in JSON on their way.
+        """Invoke a method of the actor and return its result. Arguments and result are JSON values.
 
-        Raises :class:`InvocationFailed` when the method failed or does not exist; :class:`ConnectionLost` when the way
-        broke after it was sent, so that it may have run; :class:`OrbitTimeout` when the time was up;
-        :class:`ClusterError` when no node hosts the type or the directory failed; :class:`DecodeError` when another
-        node answered with what is not JSON; :class:`ConfigurationError` for arguments that JSON has no
-        form for, named and positional ones together, and an invocation too large for a message. An
-        :class:`OrbitTimeout` that is :class:`Overloaded` says that there was no room, and nothing ran. Cancellation
-        ends the waiting; a method that has begun runs all the same.
+        Cancellation stops the waiting, but a method that has started still finishes.
+
+        Raises:
+            InvocationFailed: The method failed or does not exist.
+            ConnectionLost: The connection broke after sending, so the method may have run.
+            OrbitTimeout: The deadline passed. Its subclass :class:`Overloaded` guarantees that nothing ran.
+            ClusterError: No node hosts the type, or the directory failed.
+            DecodeError: The result is not valid JSON.
+            ConfigurationError: The arguments are not JSON, mix positional and named ones, or are too large.
         """
         # ``arguments`` is one JSON value: a list or an object.
         if positional and named:
-            raise ConfigurationError(f"{method} has positional and named arguments; the wire takes one kind at a time")
+            raise ConfigurationError(f"{method} got both positional and named arguments; pass only one kind")
         return await self.carry(method, named or list(positional))
 
     async def carry(
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
     ) -> Any:
-        """Do the same with the arguments of one kind; ``signature`` gives named ones their order where they need it."""
+        """Like :meth:`invoke`, with the arguments as a list or dict. ``signature`` orders named ones for Orbit-RS."""
         try:
             arguments = write_json(given)
         except (TypeError, ValueError) as error:
@@ -90,7 +96,7 @@ class ActorRef:
 
 @set_module("orbit_net.messaging")
 class ActorProxy:
-    """The methods of an actor class, run where the actor lives; made by :meth:`ActorNode.proxy`."""
+    """A proxy whose methods invoke the same methods of a remote actor. Get one from :meth:`ActorNode.proxy`."""
 
     __slots__ = ("_actor_class", "_ref")
 
@@ -105,8 +111,8 @@ class ActorProxy:
         ref = self._ref
 
         async def call(*positional: Any, **named: Any) -> Any:
-            # What does not fit fails here, as a call of the object itself would, and not on another node. By position
-            # unless something is named: that is what every peer can read.
+            # Check the arguments locally, as a direct call would. Send them by position if possible, which every peer
+            # accepts.
             if not named:
                 method.check(positional, named)
                 given: Any = list(positional)
@@ -123,19 +129,19 @@ class ActorProxy:
 
 
 def _named(bound: inspect.BoundArguments) -> dict[str, Any]:
-    """Return all arguments by name; raises :class:`ConfigurationError` for a method where that is not possible."""
+    """Return all arguments by name. Raises :class:`ConfigurationError` for positional-only parameters."""
     named: dict[str, Any] = {}
     for name, value in list(bound.arguments.items())[1:]:
         kind = bound.signature.parameters[name].kind
         if kind is inspect.Parameter.VAR_KEYWORD:
             named.update(value)
         elif kind in (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY):
-            raise ConfigurationError(f"{name} has no name on the wire; pass all arguments by position")
+            raise ConfigurationError(f"{name} cannot be passed by name; pass all arguments by position")
         else:
             named[name] = value
     return named
 
 
 def marked(actor_class: type | str) -> frozenset[str]:
-    """Return the idempotent methods of a class; a bare name has none that are known."""
+    """Return the idempotent methods of a class. For a bare type name, none are known."""
     return frozenset() if isinstance(actor_class, str) else idempotent_methods(actor_class)

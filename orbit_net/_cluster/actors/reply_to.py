@@ -1,4 +1,4 @@
-"""Who waits for the answer to a message, and the failures that both sides of a link know by name."""
+"""The interface that receives an invocation's response, and the failure markers that nodes recognise."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ if TYPE_CHECKING:
 
 
 PLATFORM: Final = f"{platform.python_implementation()} {platform.python_version()}"
-"""What an ``invocation_response_error`` of this library names as its platform."""
+"""The ``platform`` of this library's ``invocation_response_error`` messages."""
 
 LOST: Final = "orbit_net: lost"
-"""The platform of a failure that a node between caller and actor reports: the way broke, the method may have run."""
+"""The ``platform`` by which a forwarding node reports a lost connection. The method may have run."""
 
 TIMED_OUT: Final = "orbit_net: timed out"
-"""The same for a node between that waited too long."""
+"""The ``platform`` by which a forwarding node reports a timeout. The method may have run."""
 
 DEADLOCK: Final = "orbit_net: deadlock"
 """The platform of a failure that broke a deadlock. The caller gets a retryable ``InvocationFailed``."""
 
 
 class ReplyTo(Protocol):
-    """Takes the one answer to a question. Neither of the two ever blocks."""
+    """The receiver of one request's response. Its members never block."""
 
     @property
     def wanted(self) -> bool:
-        """Whether the answer can still reach anybody."""
+        """Whether the caller is still waiting."""
 
     @property
     def until(self) -> float:
-        """When whoever waits gives up, in the event loop's seconds; infinity where that is not known."""
+        """The caller's deadline on the event loop's clock, or infinity if it is unknown."""
 
     def answer(self, content: Content, source: NodeId | None = None) -> None:
-        """Take the answer; ``source`` is the node that gave it, or None for this one."""
+        """Deliver the response. ``source`` is the node that produced it, or None for this one."""

@@ -1,4 +1,4 @@
-"""Where a message goes next. Pure: a function of this node, the message and nothing else."""
+"""The next-hop decision for an actor stream message, as a pure function."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ if TYPE_CHECKING:
 
 
 MAX_DELIVERIES: Final = 64
-"""Deliveries of one message, tries and reroutes together; two nodes that each name the other stop here."""
+"""Maximum deliveries of one message, counting retries and reroutes. It ends forwarding loops."""
 
 
 @dataclass(frozen=True, slots=True)
 class Deliver:
-    """The message is for this node."""
+    """The decision to deliver the message on this node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """The message goes on to ``node``, with ``target`` as what is left of its way."""
+    """The decision to forward the message to ``node``, with ``target`` as the rest of its route."""
 
     node: NodeId
     target: Target
@@ -31,7 +31,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """The message cannot go on."""
+    """The decision to reject the message."""
 
     reason: str
 
@@ -42,25 +42,25 @@ Step: TypeAlias = Deliver | Forward | Refuse
 def route(here: NodeId, message: Message | WireMessage) -> Step:
     """Decide the next step of ``message`` at the node ``here``.
 
-    A route names the nodes still to pass, the next one first; this node at its head is taken off. A route that comes
-    back to this node, or names a node twice, is a loop and refused.
+    A route lists the remaining nodes, next hop first; this node is removed from its head. A route that returns to this
+    node or lists a node twice is rejected as a loop.
     """
     target = message.target
     if isinstance(target, RoutedUnicast):
         return _along(here, target.targets)
-    # A client that does not say who it is means the node that it has called, whatever name it gives that: Orbit-RS's
-    # says "server". If the name is that of another node, the actor is still found by its owner.
+    # A client without a source ID means the node that it called, whatever name it uses; Orbit-RS sends "server". The
+    # actor is still routed to its owner.
     if target is None or target.target == here or message.source is None:
         return Deliver()
     if message.attempts >= MAX_DELIVERIES:
-        return Refuse(f"the message to {target.target} was delivered {message.attempts} times and did not arrive")
+        return Refuse(f"the message did not reach {target.target} in {message.attempts} deliveries")
     return Forward(target.target, target)
 
 
 def _along(here: NodeId, targets: tuple[NodeId, ...]) -> Step:
     if len(targets) > MAX_HOPS:
         return Refuse(f"the route has {len(targets)} nodes; at most {MAX_HOPS} are allowed")
-    # Each node would pass it on by the rules, and it would go round for ever.
+    # Such a route would circulate for ever.
     if len(set(targets)) != len(targets):
         return Refuse("the route names a node twice, which is a loop")
     rest = targets[1:] if targets[0] == here else targets

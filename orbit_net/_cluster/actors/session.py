@@ -1,4 +1,4 @@
-"""The answering end of one actor stream: questions in, answers out in whatever order they come."""
+"""The server side of one actor stream: authenticates the peer, admits its requests and sends the responses."""
 
 from __future__ import annotations
 
@@ -31,15 +31,14 @@ if TYPE_CHECKING:
 
 
 _LONGEST_HOST: Final = 64
-"""Characters of the host of a client that are kept."""
+"""Maximum characters of a client's host name that are retained."""
 
 
 class StreamPeer:
-    """A node of the cluster, or a client: one without a name, or with a name that is no node's.
+    """The identity and memory quota of a stream's peer, which is either a cluster node or a client.
 
-    ``gate`` says whose names are believed. A name is looked into when it is new, and then only compared. What the other
-    end asks is charged to its part of the ``budget``. Where this node ``routes`` invocations, one that was sent on says
-    which nodes do not have an actor, and is taken from nodes alone.
+    ``gate`` authenticates a claimed node ID, once per stream. Requests are charged to the peer's share of ``budget``.
+    If this node ``routes``, forwarded invocations affect its owner cache and so are accepted only from nodes.
     """
 
     __slots__ = (
@@ -67,14 +66,14 @@ class StreamPeer:
         self._node: NodeId | None = None
         self._client: NodeId | None = None
 
-    # --- who it is -------------------------------------------------------------------------------
+    # --- identity --------------------------------------------------------------------------------
 
     def is_node(self, source: NodeId | None) -> bool:
-        """Whether a message that names ``source`` comes from a node of the cluster.
+        """Return whether a message with this ``source`` comes from a cluster member.
 
-        Raises :class:`grpclib.GRPCError` with PERMISSION_DENIED where the name is that of another.
+        Raises :class:`grpclib.GRPCError` with PERMISSION_DENIED if the peer is not that member.
         """
-        # ``is`` first: names are the same objects as long as they are in use, and to compare them takes longer.
+        # Try ``is`` first: decoded node IDs are cached, and comparing them is slower.
         if source is None or source is self._client:
             return False
         return source is self._node or source == self._node or self._introduce(source)
@@ -89,28 +88,28 @@ class StreamPeer:
         return True
 
     def _has_joined(self, source: NodeId | None) -> bool:
-        """Whether one who was no node is one by now: what is known of a new node may come after its first message."""
+        """Check again whether the peer is a member: a new node's first message can precede the directory update."""
         self._client = None
         return self.is_node(source)
 
-    # --- what it asks ----------------------------------------------------------------------------
+    # --- admission -------------------------------------------------------------------------------
 
     @property
     def is_greedy(self) -> bool:
-        """Whether the stream has half of what its peer may have: a further question might have to be refused."""
+        """Whether the stream holds half of its peer's share, so that the next request might be rejected."""
         return self._held > self._allowance.room
 
     def admit(self, received: Received, invocation: Invocation, client: str) -> Failure | InvocationFailure | None:
-        """Charge an invocation to whoever asks; return why it is refused, or None.
+        """Authorize an invocation and charge it to its caller. Returns the rejection, or None.
 
-        ``client`` is the host of the client that a node says it sends this on for.
+        ``client`` is the host of the client on whose behalf a node has forwarded it.
         """
         is_node = self.is_node(received.source)
         sent_on = invocation.reason is InvocationReason.REROUTED or invocation.declined
         if sent_on and self._routes and not is_node:
             is_node = self._has_joined(received.source)
             if not is_node:
-                reason = "only nodes of the cluster send on what others ask"
+                reason = "only cluster members may forward invocations"
                 self._gate.refusal(self._call.peer, reason)
                 return Failure(reason)
         if self._authorizes:
@@ -125,7 +124,7 @@ class StreamPeer:
             allowance, held = self._budget.allowance(received.client, client=True), 0
         size = footprint(invocation, self._call.message_size)
         if not allowance.take(size, held):
-            # A long text with commas in it looks like many values: a closer look pays where the text itself has room.
+            # Commas inside a long string inflate the estimate, so refine it if the raw text would fit.
             if self._call.message_size <= allowance.room:
                 size = footprint(invocation, self._call.message_size, precise=True)
             if not allowance.take(size, held):
@@ -135,7 +134,7 @@ class StreamPeer:
         return None
 
     def keep(self, received: Received, size: int) -> bool:
-        """Let an answer of ``size`` bytes take what its question had, and more where there is room."""
+        """Charge a response of ``size`` bytes in place of its request, and return whether it fits."""
         more = size - received.size
         if more <= 0 or received.allowance is None:
             return True
@@ -146,25 +145,25 @@ class StreamPeer:
         return True
 
     def give_back(self, received: Received) -> None:
-        """Nothing of a question or its answer is kept any more."""
+        """Release the memory charged for a request or its response."""
         if received.allowance is not None and received.size:
             received.allowance.give(received.size)
             self._held -= received.size
             received.size = 0
 
     def __repr__(self) -> str:
-        return f"<Speaker {self._node or self._host}, {self._held} bytes unanswered>"
+        return f"<StreamPeer {self._node or self._host}, {self._held} bytes unanswered>"
 
 
 def _too_much(size: int, allowance: Allowance) -> Failure | InvocationFailure:
-    """Return why there is no room for an invocation: now, or ever."""
+    """Return the rejection of an invocation that exceeds the quota: retryable, unless it can never fit."""
     if size > allowance.most:
-        return refusal(f"the invocation takes up to {size} bytes here, and {allowance.most} are allowed")
-    return Failure(f"there is no room for {size} bytes until other invocations have ended", full=True)
+        return refusal(f"the invocation needs up to {size} bytes of memory; the limit is {allowance.most}")
+    return Failure(f"the memory quota has no {size} bytes free until other invocations finish", full=True)
 
 
 def host_of(peer: Peer) -> str:
-    """Return what the clients of one place have in common: their address or, with IPv6, the network of 64 bits."""
+    """Return the key that groups a client's connections: its IPv4 address, or its IPv6 /64 network."""
     if not isinstance(peer.address, tuple):
         return str(peer)
     try:
@@ -173,28 +172,27 @@ def host_of(peer: Peer) -> str:
         return peer.address[0]
     if not isinstance(address, IPv6Address):
         return str(address)
-    # One host has 2^64 addresses there; and ::ffff:10.1.2.3 is a host of IPv4 (RFC 4291 §2.5.5.2).
+    # One IPv6 host has 2^64 addresses, and ::ffff:10.1.2.3 is an IPv4 host (RFC 4291 §2.5.5.2).
     return str(address.ipv4_mapped or ip_network((address, 64), strict=False))
 
 
-_AROUND: Final = 65_536
-"""Bytes of a message beside the arguments: the names of nodes, and of actors that wait."""
+_OVERHEAD: Final = 65_536
+"""Bytes allowed per message in addition to the arguments, for node IDs and the call chain."""
 
 
 class Receive(Protocol):
-    """Takes one message of a stream; ``received`` takes the answer."""
+    """A handler for one message of a stream. It responds through ``received``."""
 
     def __call__(self, message: WireMessage, received: Received) -> None:
-        """See to the answer. Never blocks."""
+        """Handle the message. Never blocks."""
 
 
 class Session:
-    """Reads one stream and answers what comes, ``limit`` messages at the most between question and sent answer.
+    """Reads one stream and sends its responses, with at most ``limit`` requests unanswered.
 
-    Above that the stream is not read, so the peer's window closes: neither questions nor answers pile up. A question
-    that finds no room in the ``budget`` is refused, and its peer tries again; one that has never said who it is would
-    take that for the end, and is not read for a while before that. ``gate``, ``budget`` and ``routes`` are those of a
-    :class:`~orbit_net._cluster.actors.session.StreamPeer`; whoever uses the name of another ends the stream.
+    At the limit, reading pauses, which applies backpressure through flow control. A request that exceeds ``budget`` is
+    rejected, and a node retries it. An anonymous client would not, so its stream is paused earlier instead. ``gate``,
+    ``budget`` and ``routes`` configure the :class:`StreamPeer`. A forged node ID ends the stream.
     """
 
     def __init__(
@@ -213,7 +211,7 @@ class Session:
         self._stream: ServerStream[Any, Any] = stream
         self._writer: Callable[[WireMessage], Any] = writer_for(stream)
         self._receive = receive
-        self._speaker = StreamPeer(stream, gate, budget, routes=routes)
+        self._peer = StreamPeer(stream, gate, budget, routes=routes)
         self._limit = limit
         self._max_message = max_message
         self._unanswered = 0
@@ -227,11 +225,11 @@ class Session:
         self._ended = False
         self._unpaid = 0
         self.introduced = False
-        """Whether the peer has said who it is, as every node of this library does."""
+        """Whether the peer has sent a source ID, as every orbit_net node does."""
         self.over = False
 
     async def run(self) -> None:
-        """Serve until the peer ends its side, or :meth:`finish` was called, and everything read is answered."""
+        """Serve until the peer half-closes or :meth:`finish` is called, and all received requests are answered."""
         refused: GRPCError | None = None
         try:
             async with anyio.create_task_group() as tasks:
@@ -239,7 +237,7 @@ class Session:
                 with anyio.CancelScope() as self._reading:
                     if not self._ended:
                         try:
-                            self._stream.limit_messages(self._max_message + _AROUND)
+                            self._stream.limit_messages(self._max_message + _OVERHEAD)
                             await self._read()
                         except GRPCError as error:
                             refused = error
@@ -249,11 +247,11 @@ class Session:
             if refused is not None:
                 raise refused
         finally:
-            refused = None  # its traceback holds this frame
-            self._let_go()
+            refused = None  # break the reference cycle through the traceback
+            self._release_all()
 
-    def _let_go(self) -> None:
-        """Keep nothing of a stream that has ended but what is at work for it."""
+    def _release_all(self) -> None:
+        """Release all requests of an ended stream, except those whose methods are running."""
         self.over = True
         while self._answers:
             self.free(self._answers.pop()[1])
@@ -267,17 +265,17 @@ class Session:
                 keeper.let_go()
 
     def finish(self) -> None:
-        """Take no further invocation, and end when those that were taken are answered. Does not wait."""
+        """Accept no further invocations, and end once the accepted ones are answered. Does not wait."""
         self._finishing = True
         self._stop_reading_if_answered()
 
     def _stop_reading_if_answered(self) -> None:
-        # An answer may wait for what is behind its question in the stream: an invocation that was sent on comes round
-        # again, or is withdrawn. So that is read, and refused; but a peer without a name would not ask again.
+        # A response can depend on a later message of the stream, such as a cancellation or a forwarded invocation that
+        # comes back. So keep reading and reject new requests, unless the peer is anonymous and would not retry.
         if self.introduced and self._unanswered > len(self._answers):
             return
         self._ended = True
-        # It is cancelled between two messages: to receive one is cancelled without a loss.
+        # Cancelling a receive loses no message.
         if self._reading is not None:
             self._reading.cancel()
 
@@ -285,11 +283,10 @@ class Session:
         async for message in self._stream:
             self._unanswered += 1
             self._take(message)
-            del message  # it would be kept until the next one is read
-            # What is not read keeps its share of the stream's window: a peer that asks faster than it is answered is
-            # held by that, and the queue is on its side.
-            # An answer that takes nothing of the peer's allowance is waited for: else they would pile up beside it.
-            while self._unanswered >= self._limit or self._unpaid or (not self.introduced and self._speaker.is_greedy):
+            del message  # do not keep it alive while waiting for the next one
+            # Unread messages hold the stream's flow-control window, so the queue builds up at the peer. Also wait for
+            # responses that are not charged to the quota, which would otherwise pile up.
+            while self._unanswered >= self._limit or self._unpaid or (not self.introduced and self._peer.is_greedy):
                 await self._room.wait()
 
     def _take(self, wire: WireMessage | MessageProto) -> None:
@@ -301,27 +298,27 @@ class Session:
         try:
             message = opened(wire)
         except DecodeError as error:
-            received.attempts = 0  # it may be that which is broken, and the answer repeats it
+            received.attempts = 0  # this field may be the invalid one, and the response echoes it
             empty = "the message has no content"
-            received.answer(Failure(empty if wire.content is None else f"the message is broken: {error}"))
+            received.answer(Failure(empty if wire.content is None else f"invalid message: {error}"))
             return
         received.source = message.source
         if isinstance(message.content, Invocation):
-            objection = self._speaker.admit(received, message.content, wire.client)
+            objection = self._peer.admit(received, message.content, wire.client)
             if objection is None and self._finishing:
-                objection = Failure(f"the node {self._node_id} is leaving")
+                objection = Failure(f"the node {self._node_id} is shutting down")
             if objection is not None:
                 received.answer(objection)
                 return
-            # A look at the text, which is cheap: what is in it is seen when it is read.
+            # A cheap substring test; the arguments are parsed later.
             if not self.introduced and '"dynamic"' in message.content.arguments:
                 message.content = replace(message.content, wrapped=True)
         else:
-            self._speaker.is_node(message.source)  # or this is the end of the stream
+            self._peer.is_node(message.source)  # raises for a forged ID, which ends the stream
         if wire.timeout_ms > 0:
             received.until = self._now() + wire.timeout_ms / 1_000
         received.lease = wire.lease
-        # Two questions under one number are the peer's own affair; both are to be found when the stream ends.
+        # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.
         number = received.message_id
         self._asked[received if number in self._asked else number] = received
         self._receive(message, received)
@@ -333,16 +330,16 @@ class Session:
             self._done()
 
     def answer(self, received: Received, content: Content | None, source: NodeId | None) -> None:
-        """Queue an answer; None says that none is wanted."""
+        """Queue a response. None releases the request without one."""
         if content is None or self.over:
             self.free(received)
             self._done()
             return
         self._forget(received)
-        if isinstance(content, InvocationValue) and not self._speaker.keep(received, len(content.value)):
-            text = f"the value of {len(content.value)} bytes found no room: the answers before it are not read"
+        if isinstance(content, InvocationValue) and not self._peer.keep(received, len(content.value)):
+            text = f"the result of {len(content.value)} bytes was dropped: the peer is not reading its responses"
             content = InvocationFailure(text, LOST)
-        # A client of Orbit-RS never says who it is, ignores an ErrorProto, and would wait its time out.
+        # An Orbit-RS client is anonymous and ignores ErrorProto, so it would wait until its timeout.
         elif isinstance(content, Failure) and not self.introduced:
             content = InvocationFailure(content.description, PLATFORM)
         self._unpaid += not received.size
@@ -352,10 +349,10 @@ class Session:
         self._work.set()
 
     def free(self, received: Received) -> None:
-        """Nothing of a question is kept any more."""
+        """Release a request and its quota."""
         self._forget(received)
-        self._speaker.give_back(received)
-        if not self.introduced:  # others are never held up by what they hold
+        self._peer.give_back(received)
+        if not self.introduced:  # only anonymous peers are paused by their quota
             self._room.set()
 
     def _forget(self, received: Received) -> None:
@@ -370,7 +367,7 @@ class Session:
                 await self._send(answer)
                 answers.popleft()
                 self._unpaid -= not received.size
-                self._speaker.give_back(received)
+                self._peer.give_back(received)
                 self._done()
             if self._ended and not self._unanswered:
                 return
@@ -379,12 +376,12 @@ class Session:
     async def _send(self, answer: WireMessage) -> None:
         content, write = answer.content, self._writer
         if isinstance(content, InvocationValue) and len(content.value) > self._max_message:
-            reason = f"the value of {len(content.value)} bytes is larger than the {self._max_message} of a message"
+            reason = f"the result of {len(content.value)} bytes exceeds max_message ({self._max_message})"
             answer = self._instead(answer, reason)
         try:
             await self._stream.send_message(write(answer))
-        except (EncodeError, ValueError) as error:  # text that protobuf cannot carry
-            answer = self._instead(answer, f"the answer cannot be sent: {type(error).__name__}")
+        except (EncodeError, ValueError) as error:  # text that protobuf cannot encode
+            answer = self._instead(answer, f"the response cannot be encoded: {type(error).__name__}")
             await self._stream.send_message(write(answer))
 
     def _instead(self, answer: WireMessage, reason: str) -> WireMessage:

@@ -1,4 +1,4 @@
-"""The settings of actors, links and nodes. Times in seconds or as timedelta, sizes in bytes."""
+"""Configuration of actors and of the links between nodes."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ if TYPE_CHECKING:
 Tls = TypeVar("Tls")
 
 Greeting = Literal["required", "tried", "skipped"]
-"""Whether a peer must say who it is, is asked and need not, or is not asked."""
+"""Whether a link's handshake is required, tried or skipped."""
 
-_AROUND: Final = 65_536
-"""Bytes of a message beside the value: the names of nodes."""
+_OVERHEAD: Final = 65_536
+"""Bytes allowed per message in addition to the result, for node IDs."""
 
 
 @set_module("orbit_net.messaging")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActorSettings:
-    """How many actors a node holds, and for how long.
+    """Limits and timeouts of a node's actors. Times are seconds or :class:`~datetime.timedelta`.
 
-    ``idle``: an actor without an invocation for so long is deactivated; five minutes keep a conversation's actors and
-    let go of the rest. ``max_actors`` and ``max_mailbox`` (invocations that wait for one actor) bound memory: above
-    them an invocation is refused, which its caller may repeat. ``deactivation`` bounds ``on_deactivate``.
-
-    ``cancel_lost``: a method that runs when its node loses its lease is cancelled, for the next activation may begin a
-    tenth of the lease later; without it, the method goes on, and only its fence tells it from the next one's.
-
-    ``slow_turn``: a method or hook that runs for longer is logged, and shown by ``orbit-net status``. ``max_turn``: a
-    method or ``on_activate`` that runs for longer is cancelled, and its caller gets ``InvocationFailed``; None sets no
-    limit.
+    Args:
+        idle: Time without an invocation after which an actor is deactivated.
+        max_actors: Maximum active actors. Further activations are rejected with a retryable error.
+        max_mailbox: Maximum queued invocations per actor. Further ones are rejected with a retryable error.
+        deactivation: Timeout of ``on_deactivate``.
+        cancel_lost: Cancel running methods when the node loses its lease, since another activation can start a tenth of
+            the lease later. Otherwise only the fencing token separates the two.
+        slow_turn: A method or hook that runs longer is logged, and shown by ``orbit-net status``.
+        max_turn: A method or ``on_activate`` that runs longer is cancelled, and its caller gets ``InvocationFailed``.
+            None sets no limit.
     """
 
     idle: Seconds = seconds(300.0)
@@ -69,23 +69,24 @@ class ActorSettings:
 @set_module("orbit_net.messaging")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSettings:
-    """How a link holds, repeats and gives up.
+    """Timeouts and limits of actor invocations and links. Times are seconds or :class:`~datetime.timedelta`.
 
-    ``timeout``: an invocation's whole time where its caller names none. ``max_pending`` invocations, or
-    ``max_queued`` bytes not yet handed to the stream, make the next caller wait: enough to fill a round trip, little
-    enough that a stalled peer costs megabytes and not the machine. ``max_message``: bytes of the arguments and of the
-    value of one invocation, the same on all nodes. It stays under gRPC's usual 4 MiB, for a message that the other side
-    does not take would end the stream with everything in it; servers of actors take 16 MiB, and those that are to take
-    more say so in their settings. ``max_attempts``: deliveries of one idempotent
-    invocation, and hops of a message that looks for its actor. ``connect_timeout`` bounds one connection, up to the
-    peer's telling who it is, and the wait for the last answers of a peer that has gone. ``backoff`` is for connections
-    and for invocations that reached no actor; it begins far below gRPC's second, for a peer that restarts is back in
-    less.
-
-    ``greeting``: a peer is asked in each stream who it is. "tried": one that has not said ``greeting_wait`` after its
-    headers have come, or sends the question back, is taken for what its address says, as nodes of Orbit-RS are; that is
-    remembered, and it is not waited for again. "required" hangs up then; "skipped" does not ask, nor wait for headers.
-    ``greetings`` are those of single nodes. To a peer that has not said who it is, arguments go by position.
+    Args:
+        timeout: The default limit for an invocation, over all attempts.
+        max_pending: Maximum invocations queued or in flight per link. Further callers wait.
+        max_queued: Maximum unsent bytes per link. Further callers wait.
+        max_message: Maximum bytes of the arguments and of the result; use the same on all nodes. The default is below
+            gRPC's usual 4 MiB, since an oversized message ends the whole stream. Servers with actor services accept 16
+            MiB unless their settings allow more.
+        max_attempts: Maximum deliveries of an idempotent invocation over one link.
+        connect_timeout: Limit for connecting and the handshake, and for a stopped peer's last responses.
+        backoff: Delays between connection attempts, and between retries of undelivered invocations.
+        greeting: The handshake mode. "required" fails if the peer does not identify itself. "tried" then trusts its
+            address, as Orbit-RS needs, and remembers that. "skipped" does not ask. A peer that has not identified
+            itself gets arguments by position.
+        greetings: Handshake modes for individual nodes.
+        greeting_wait: How long "tried" waits for the handshake after the response headers.
+        channel: Settings of the underlying channels.
     """
 
     timeout: Seconds = seconds(30.0)
@@ -112,17 +113,17 @@ class LinkSettings:
         instance("LinkSettings.channel", self.channel, ChannelSettings, optional=False)
 
     def channel_settings(self) -> ChannelSettings:
-        """Return those of the channels: ``channel``, and what the largest answer needs."""
-        least = self.max_message + _AROUND
+        """Return ``channel`` with a receive limit that fits the largest response."""
+        least = self.max_message + _OVERHEAD
         return replace(self.channel, max_receive_message=max(self.channel.max_receive_message, least))
 
 
 def secured(
     settings: LinkSettings, tls: Tls, security: ClusterSecurity | None, node_id: NodeId
 ) -> tuple[LinkSettings, Tls | TlsConfig | None]:
-    """Return settings and certificates by which each connection shows that it is that of ``node_id``.
+    """Return the link settings and TLS settings that authenticate connections as ``node_id``.
 
-    Raises :class:`ConfigurationError` where both ``tls`` and ``security`` are given.
+    Raises :class:`ConfigurationError` if both ``tls`` and ``security`` are given.
     """
     chosen = tls_of(security, tls)
     if security is not None:

@@ -1,4 +1,4 @@
-"""A message of the actor stream as it travels."""
+"""The wire form of an actor stream message, which uses the fast codec where it can."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _NOTHING: Final = Failure("withdrawn")
 
 
 class WireMessage:
-    """What a :class:`~orbit_net.model.Message` has, and what else ``MessageProto`` tells of it.
+    """A :class:`~orbit_net.model.Message` with the additional fields of ``MessageProto``.
 
-    As the type of a stream's messages it reads and writes itself; :func:`writer_for` makes it that.
+    It encodes and decodes itself once :func:`writer_for` has made it a stream's message type.
     """
 
     __slots__ = ("attempts", "client", "content", "lease", "message_id", "source", "target", "timeout_ms", "withdrawn")
@@ -54,12 +54,12 @@ class WireMessage:
 
     @classmethod
     def withdrawal(cls, message_id: int) -> Self:
-        """Return the message by which a question is withdrawn: its ``content`` says nothing, and does not travel."""
+        """Return the message that cancels a request. Its ``content`` is a placeholder and is not sent."""
         return cls(message_id, _NOTHING, None, None, withdrawn=True)
 
     @classmethod
     def from_proto(cls, proto: MessageProto) -> Self:
-        """Return what a protobuf message says. Raises :class:`DecodeError` for one that is broken."""
+        """Convert a protobuf message. Raises :class:`DecodeError` if it is invalid."""
         if proto.withdrawn:
             return cls.withdrawal(proto.message_id)
         read = MessageConverter.from_proto(proto)
@@ -76,8 +76,8 @@ class WireMessage:
         return proto
 
     @classmethod
-    def FromString(cls, data: bytes) -> Self | MessageProto:  # noqa: N802 - the name by which a codec asks messages
-        """Read a message, for :func:`opened`. Raises :class:`DecodeError` for what is no protobuf."""
+    def FromString(cls, data: bytes) -> Self | MessageProto:  # noqa: N802 - the name that codecs call
+        """Decode a message; pass the result to :func:`opened`. Raises :class:`DecodeError` for invalid protobuf."""
         parts = read_short(data)
         if parts is not None:
             return cls(*parts)
@@ -85,7 +85,9 @@ class WireMessage:
         return proto
 
     def SerializeToString(self) -> bytes:  # noqa: N802 - as above
-        """Return the bytes. Raises :class:`EncodeError` or :class:`ValueError` for text that protobuf cannot carry."""
+        """Encode the message. Raises :class:`EncodeError` or :class:`ValueError` for text that protobuf cannot
+        encode.
+        """
         data = written_short(
             self.message_id,
             self.content,
@@ -103,14 +105,14 @@ class WireMessage:
 
 
 def opened(message: WireMessage | MessageProto) -> WireMessage:
-    """Return a message as it was received. Raises :class:`DecodeError` for one that is broken."""
+    """Return a received message as a :class:`WireMessage`. Raises :class:`DecodeError` if it is invalid."""
     return message if isinstance(message, WireMessage) else WireMessage.from_proto(message)
 
 
 def writer_for(stream: ClientStream[Any, Any] | ServerStream[Any, Any]) -> Callable[[WireMessage], Any]:
-    """Return what makes of a message what ``stream`` sends; what it receives from now on is for :func:`opened`.
+    """Switch ``stream`` to :class:`WireMessage` if possible, and return the converter for outgoing messages.
 
-    Whoever looks at the messages of the stream, as an interceptor may, sees those of protobuf.
+    A stream whose messages an interceptor observes keeps the protobuf type.
     """
     return _itself if stream.retype(WireMessage) else WireMessage.to_proto
 
