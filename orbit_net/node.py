@@ -1,4 +1,4 @@
-"""A whole node: its configuration, its parts on one server, and its way into the cluster and out of it."""
+"""A complete cluster node (:class:`OrbitNode`) and its configuration."""
 
 from typing import TYPE_CHECKING
 
@@ -6,7 +6,12 @@ from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.config import NodeConfig
-    from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
+    from orbit_net._cluster.node.config_errors import (
+        ConfigIssue,
+        ConfigurationMistake,
+        ConfigurationMistakes,
+        ConfigValidationError,
+    )
     from orbit_net._cluster.node.orbit_node import OrbitNode
     from orbit_net._cluster.node.sections import (
         DirectorySettings,
@@ -20,7 +25,12 @@ else:
         __name__,
         {
             "orbit_net._cluster.node.config": ["NodeConfig"],
-            "orbit_net._cluster.node.config_errors": ["ConfigurationMistakes", "ConfigurationMistake"],
+            "orbit_net._cluster.node.config_errors": [
+                "ConfigIssue",
+                "ConfigValidationError",
+                "ConfigurationMistakes",
+                "ConfigurationMistake",
+            ],
             "orbit_net._cluster.node.orbit_node": ["OrbitNode"],
             "orbit_net._cluster.node.sections": [
                 "DirectorySettings",
@@ -33,6 +43,8 @@ else:
     )
 
 __all__ = [
+    "ConfigIssue",
+    "ConfigValidationError",
     "ConfigurationMistake",
     "ConfigurationMistakes",
     "DirectorySettings",

@@ -1,8 +1,7 @@
-"""The names of Orbit-RS's network layer, in one place, for code that comes from there.
+"""The names of Orbit-RS's network layer in one module, for code ported from Rust.
 
-Most are those of this library and only gathered here. Of this module alone are :func:`convert_message_to_proto`,
-:class:`VoteRequest` and :class:`AppendEntriesRequest`. ``docs/orbit-rs.md`` has the table of all names, and
-says of those that cannot be the same why.
+Most are re-exports. Only :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest` are
+defined here. ``docs/orbit-rs.md`` maps all names and explains the differences.
 """
 
 from __future__ import annotations
@@ -139,13 +138,13 @@ __all__ = [
 ]
 
 convert_message_to_proto: Final = TransactionMessageConverter.to_proto
-"""Return what goes over the wire for a message of a transaction."""
+"""Convert a transaction message to its protobuf form."""
 
 
 class VoteRequest(messages.VoteRequest):
-    """RequestVote as Orbit-RS writes it: to nobody in particular, for the transport is told to whom it goes.
+    """RequestVote with Orbit-RS's constructor, which has no recipient: the transport gets that separately.
 
-    It is for sending: :func:`dataclasses.replace` does not know its arguments.
+    Use it only for sending; :func:`dataclasses.replace` does not work on it.
     """
 
     __slots__ = ()
@@ -155,9 +154,9 @@ class VoteRequest(messages.VoteRequest):
 
 
 class AppendEntriesRequest(messages.AppendEntriesRequest):
-    """AppendEntries as Orbit-RS writes it: to nobody in particular, so that it can be sent to several nodes.
+    """AppendEntries with Orbit-RS's constructor, which has no recipient, so one request can go to several nodes.
 
-    It is for sending, as :class:`VoteRequest`.
+    Use it only for sending; :func:`dataclasses.replace` does not work on it.
     """
 
     __slots__ = ()

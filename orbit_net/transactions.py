@@ -23,7 +23,7 @@ from orbit_net._cluster.transactions.coordinator import (
 )
 from orbit_net._cluster.transactions.core.config import ParticipantConfig, TransactionConfig
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
-from orbit_net._cluster.transactions.core.history import Standing
+from orbit_net._cluster.transactions.core.history import ParticipantState, Standing
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -81,6 +81,7 @@ __all__ = [
     "ParticipantConfig",
     "ParticipantCore",
     "ParticipantRegistry",
+    "ParticipantState",
     "Participants",
     "Phase",
     "Prepare",

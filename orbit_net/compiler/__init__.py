@@ -14,7 +14,19 @@ passes that to ``symbols`` (the class of each type), ``services`` (with ``model`
 from .build import compile_protos
 from .errors import CompileError
 from .importer import load_protos
-from .output import differences, leftovers, losses, write
+from .output import changed_files, differences, files_losing_messages, leftovers, losses, stale_files, write
 from .plugin import generate
 
-__all__ = ["CompileError", "compile_protos", "differences", "generate", "leftovers", "load_protos", "losses", "write"]
+__all__ = [
+    "CompileError",
+    "changed_files",
+    "compile_protos",
+    "differences",
+    "files_losing_messages",
+    "generate",
+    "leftovers",
+    "load_protos",
+    "losses",
+    "stale_files",
+    "write",
+]

@@ -21,7 +21,7 @@ _POOL = "message_pool.py"
 """Beside it, or above, stands all that was generated in one run."""
 
 
-def differences(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
+def changed_files(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
     """Return the names of the files that :func:`write` would create, change or remove, sorted.
 
     Raises CompileError for a name that leads out of ``directory``, by itself or by a symbolic link that lies there, and
@@ -40,10 +40,10 @@ def differences(files: Mapping[str, str], directory: Path, *, prune: bool = Fals
     if lost:
         text = "is not generated and would be overwritten; move it, or choose another folder for the output"
         raise CompileError(*(Mistake(text, str(directory / name)) for name in lost))
-    return sorted(changed.union(leftovers(files, directory) if prune else ()))
+    return sorted(changed.union(stale_files(files, directory) if prune else ()))
 
 
-def leftovers(files: Mapping[str, str], directory: Path) -> list[str]:
+def stale_files(files: Mapping[str, str], directory: Path) -> list[str]:
     """Return the names of the other files below ``directory`` that were generated into it, sorted.
 
     They are from protos that are gone, or from another run. What somebody has written is not among them, nor is what
@@ -52,7 +52,7 @@ def leftovers(files: Mapping[str, str], directory: Path) -> list[str]:
     return sorted(name for name in _generated(directory, directory) if name not in files)
 
 
-def losses(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
+def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
     """Return the names of the files that :func:`write` would replace by one without the messages of some protos.
 
     With these protos: they are gone, or were not given in this run. Google's, which come as imports, are not counted.
@@ -69,11 +69,11 @@ def losses(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
 def write(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
     """Write the files that differ, and return the names of those changed; the others keep their time stamps.
 
-    ``prune`` also removes the :func:`leftovers`. Raises OSError where the disk does, and as :func:`differences` before
-    anything is written.
+    ``prune`` also removes the :func:`stale_files`. Raises OSError where the disk does, and as :func:`changed_files`
+    before anything is written.
     """
     # What is the same is not written: a file with a new time is compiled again by all that depends on it.
-    changed = differences(files, directory, prune=prune)
+    changed = changed_files(files, directory, prune=prune)
     for name in changed:
         path = directory / name
         if name in files:
@@ -116,3 +116,8 @@ def _remove_empty(folder: Path, top: Path) -> None:
     while folder != top and {path.name for path in folder.iterdir()} <= {"__pycache__", "py.typed"}:
         shutil.rmtree(folder)
         folder = folder.parent
+
+
+differences = changed_files
+leftovers = stale_files
+losses = files_losing_messages

@@ -229,7 +229,7 @@ async def circle(trial: Trial) -> Outcome:
             began = time.monotonic()
             answer = await cluster.invoke("c", one, "walk", [other, one])
             longest = max(longest, time.monotonic() - began)
-            if "waits for this call itself" not in answer.get("error", ""):
+            if "is itself waiting for this call" not in answer.get("error", ""):
                 wrong.append(f"{one} → {other} → {one} ended in {answer}")
             if "value" not in await cluster.invoke("c", one, "walk", []):
                 wrong.append(f"{one} answers nobody afterwards")

@@ -106,7 +106,7 @@ class Nodes:
                 try:
                     answer = await health.check(request, timeout=2.0)
                 except RpcError:
-                    pass  # it does not listen yet
+                    pass  # the node is not listening yet
                 else:
                     if answer.status == HealthCheckResponseServingStatus.SERVING:
                         return

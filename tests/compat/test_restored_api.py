@@ -381,7 +381,7 @@ async def test_link_relays_for_an_asker():
                 Invocation(ALICE, "balance"), asker=asker, until=anyio.current_time() + 60, target=None, attempts=0
             )
     assert not first.answered.is_set()
-    assert "it is full" in second.content.description
+    assert "is full" in second.content.description
 
 
 # --- transactions --------------------------------------------------------------------------------

@@ -136,5 +136,5 @@ async def test_what_the_node_refuses_is_the_callers():
 async def test_the_old_version_fails_an_invocation_at_once():
     """A node that sends the question back does not run actors: the caller hears of it, and not of a timeout."""
     async with tonic_server("old") as peer, our_node(peer, settings=patient()) as node:
-        with pytest.raises(InvocationFailed, match="sent the message back"):
+        with pytest.raises(InvocationFailed, match="does not host actors"):
             await node.ref("Counter", "one").invoke("add", 1)

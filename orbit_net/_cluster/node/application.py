@@ -1,4 +1,6 @@
-"""What a user's module gives to be served: services, actors, or something that makes them."""
+"""Load a user's application (services, actor classes or a factory) from ``MODULE:OBJECT`` and build its node
+or server.
+"""
 
 from __future__ import annotations
 
@@ -21,37 +23,40 @@ if TYPE_CHECKING:
 
 
 def find_application(place: str) -> Any:
-    """Return what ``MODULE:OBJECT`` names, where the working directory is imported from as well.
+    """Import and return the object ``MODULE:OBJECT``. The working directory is added to ``sys.path``.
 
-    Raises :class:`ConfigurationError` where there is none; what the module itself raises goes through.
+    Raises :class:`ConfigurationError` if it does not exist. Errors raised by the module itself propagate.
     """
     module_name, colon, path = place.partition(":")
     if not module_name or not colon or not path:
-        raise ConfigurationError(f"{place!r} names no object; it must be MODULE:OBJECT, such as shop.main:services")
+        raise ConfigurationError(f"invalid application {place!r}: expected MODULE:OBJECT, such as shop.main:services")
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
         found: Any = import_module(module_name)
     except ModuleNotFoundError as error:
         if not f"{module_name}.".startswith(f"{error.name}."):
-            raise  # what it needs itself is missing
-        raise ConfigurationError(f"there is no module {module_name!r} in {os.getcwd()}, nor installed") from None
+            raise  # one of the module's own imports is missing
+        raise ConfigurationError(
+            f"module {module_name!r} was not found in {os.getcwd()} or among the installed packages"
+        ) from None
     for name in path.split("."):
         if not hasattr(found, name):
-            raise ConfigurationError(f"{module_name} has no {path!r}")
+            raise ConfigurationError(f"module {module_name} has no attribute {path!r}")
         found = getattr(found, name)
     return found
 
 
 def new_node(config: NodeConfig, application: Any = None) -> OrbitNode:
-    """Return a node with what ``application`` is: services, classes of them, classes of actors, or a list of these.
+    """Return a node that hosts ``application``: a service, a service class, an actor class, or a list of these.
 
-    A function is called, with the configuration if it has a parameter, and gives the same, or the node itself.
+    ``application`` may also be a function that returns one of these, or the node itself. If it has a parameter, it is
+    called with the configuration.
     """
-    found = _made(application, config)
+    found = _call_factory(application, config)
     if isinstance(found, OrbitNode):
         return found
-    services, actors = _sorted(found)
+    services, actors = _classify(found)
     node = OrbitNode(config, services)
     for actor in actors:
         node.register(actor)
@@ -59,14 +64,19 @@ def new_node(config: NodeConfig, application: Any = None) -> OrbitNode:
 
 
 def new_server(place: str) -> AbstractAsyncContextManager[Server]:
-    """Return a server of the services at ``MODULE:OBJECT``, with health and reflection, or what makes one there."""
-    found = _made(find_application(place), None)
+    """Return a server for the services at ``MODULE:OBJECT``, with health and reflection added.
+
+    The object may also be a server, or an async context manager that yields one.
+    """
+    found = _call_factory(find_application(place), None)
     if isinstance(found, Server) or hasattr(found, "__aenter__"):
         made: AbstractAsyncContextManager[Server] = found
         return made
-    services, actors = _sorted(found)
+    services, actors = _classify(found)
     if actors:
-        raise ConfigurationError(f"{actors[0].__name__} is an actor, and actors live on a node: give its configuration")
+        raise ConfigurationError(
+            f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file"
+        )
     registry = HealthRegistry()
     for name in service_names(services):
         registry.set(name, ServingStatus.SERVING)
@@ -74,25 +84,27 @@ def new_server(place: str) -> AbstractAsyncContextManager[Server]:
     return Server([*served, Reflection(served)])
 
 
-def _made(application: Any, config: NodeConfig | None) -> Any:
-    """Return what a function makes; anything else as it is."""
+def _call_factory(application: Any, config: NodeConfig | None) -> Any:
+    """Call ``application`` if it is a function; otherwise return it unchanged."""
     if not inspect.isroutine(application):
         return application
     positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     parameters = inspect.signature(application).parameters.values()
     wanted = [one for one in parameters if one.default is one.empty and one.kind in positional]
     if len(wanted) > (config is not None):
-        needs = "the configuration of a node" if config is None else "more than the configuration"
+        needs = "a node configuration" if config is None else "more arguments than the node configuration"
         raise ConfigurationError(f"{application.__qualname__} cannot be called: it needs {needs}")
     made = application(config) if wanted else application()
     if inspect.iscoroutine(made):
         made.close()
-        raise ConfigurationError(f"{application.__qualname__} is an async function; it must be a plain one")
+        raise ConfigurationError(
+            f"the factory {application.__qualname__} is an async function; it must be a plain function"
+        )
     return made
 
 
-def _sorted(found: Any) -> tuple[list[Any], list[type]]:
-    """Return services, made of their classes where need be, and classes of actors."""
+def _classify(found: Any) -> tuple[list[Any], list[type]]:
+    """Split an application into service instances and actor classes."""
     services, actors = [], []
     for one in [] if found is None else found if isinstance(found, list | tuple) else [found]:
         if hasattr(one, "__mapping__"):
@@ -100,5 +112,5 @@ def _sorted(found: Any) -> tuple[list[Any], list[type]]:
         elif isinstance(one, type):
             actors.append(one)
         else:
-            raise ConfigurationError(f"{one!r} is neither a service nor the class of an actor")
+            raise ConfigurationError(f"{one!r} is neither a service nor an actor class")
     return services, actors

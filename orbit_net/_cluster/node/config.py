@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
+from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, SECTIONS
 from orbit_net._cluster.node.kinds import WrongValue
 from orbit_net._cluster.node.sections import MEMORY, DirectorySettings, DrainLimits, NodeSettings, TelemetrySettings
@@ -38,15 +38,14 @@ _LISTEN: Final = "127.0.0.1:50051"
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """All that a node is told before it begins. :meth:`load` reads it from a file and the environment.
+    """The complete configuration of a node. :meth:`load` reads it from a TOML file and the environment.
 
-    ``peers`` are the nodes of the cluster by their names, this one among them, and where each is reached. They are the
-    first members of Raft, the list of the static directory, and the first homes of transactional state. Without any,
-    the node is alone.
+    ``peers`` maps node names, including this node's, to addresses. The peers are the initial Raft members, the static
+    directory, and the initial homes of transactional state. With no peers, the node runs alone.
 
-    ``participants``, and what only a program can say of ``security`` and ``server``, a file does not set; the other
-    settings are those of the parts, each explained where it is defined. Raises :class:`ConfigurationMistakes` for what
-    does not go together.
+    Each other field is the settings object of one component, documented with its class. ``participants``, and the
+    callbacks in ``security`` and ``server``, can be set only in code. Raises :class:`ConfigValidationError` if settings
+    contradict each other.
 
     Example::
 
@@ -75,9 +74,9 @@ class NodeConfig:
         except WrongValue as error:
             raise invalid_argument(f"NodeConfig.peers{error.item}", error.value, error.allowed) from None
         object.__setattr__(self, "peers", ReadOnlyDict(peers))
-        mistakes = [ConfigurationMistake(keys[0], text) for keys, text in _contradictions(self._value, frozenset())]
+        mistakes = [ConfigIssue(keys[0], text) for keys, text in _contradictions(self._value, frozenset())]
         if mistakes:
-            raise ConfigurationMistakes(mistakes)
+            raise ConfigValidationError(mistakes)
 
     def _value(self, name: str) -> Any:
         value: Any = self
@@ -89,18 +88,18 @@ class NodeConfig:
     def load(
         cls, file: str | os.PathLike[str] | None = None, *, environment: Mapping[str, str] | None = None, **given: Any
     ) -> Self:
-        """Return the configuration that a TOML file and the environment (``os.environ``) describe.
+        """Load the configuration from a TOML file and the environment (default: ``os.environ``).
 
-        Without a ``file``, ``ORBIT_NET_CONFIG`` may name one.
-        What is ``given`` counts before the file, and the file before the environment: ``node={"name": "b"}``. Raises
-        :class:`ConfigurationMistakes` with all that is wrong, each with its place.
+        Without ``file``, the file named by ``ORBIT_NET_CONFIG`` is read, if that is set. Keyword arguments such as
+        ``node={"name": "b"}`` override the file, and the file overrides the environment. Raises
+        :class:`ConfigValidationError`, which lists every error with its source location.
         """
         environment = os.environ if environment is None else environment
         return cls.of(read_settings(file or environment.get(FILE_VARIABLE) or None, environment, given))
 
     @classmethod
     def of(cls, settings: Settings) -> Self:
-        """Return the configuration that settings describe. Raises :class:`ConfigurationMistakes`."""
+        """Build the configuration from merged settings. Raises :class:`ConfigValidationError`."""
         mistakes = list(settings.mistakes)
         wrong = frozenset(mistake.key for mistake in mistakes)
         sections = {}
@@ -109,59 +108,59 @@ class NodeConfig:
                 try:
                     sections[section] = _section(section, settings.keys)
                 except ConfigurationError as error:
-                    mistakes.append(_misfit(section, str(error), settings.keys))
+                    mistakes.append(_section_error(section, str(error), settings.keys))
         trusted = settings.keys["security.trusted"]
         if trusted.place.startswith("$") and sections.get("security", False) is None:
             text = "security.trusted is set but empty, which would turn security off; give it a value, or unset it"
-            mistakes.append(ConfigurationMistake("security.trusted", text, trusted.place))
+            mistakes.append(ConfigIssue("security.trusted", text, trusted.place))
         for keys, text in _contradictions(lambda name: settings.keys[name].value, wrong):
-            mistakes.append(ConfigurationMistake(keys[0], text, _place(keys, settings.keys)))
+            mistakes.append(ConfigIssue(keys[0], text, _place(keys, settings.keys)))
         if mistakes:
-            raise ConfigurationMistakes(sorted(mistakes, key=_order))
+            raise ConfigValidationError(sorted(mistakes, key=_order))
         return cls(peers=settings.keys[PEERS].value, **sections)
 
-    # --- what follows from it ----------------------------------------------------------------------
+    # --- derived values ----------------------------------------------------------------------------
 
     @property
     def node_id(self) -> NodeId:
-        """Who the node is."""
+        """The node's ID."""
         return NodeId(self.node.name, self.node.namespace)
 
     @property
     def listen(self) -> str:
-        """Where it listens."""
+        """The address that the node listens on."""
         return _listen(self.node.name, self.node.listen, self.peers)
 
     @property
     def has_raft(self) -> bool:
-        """Whether it takes part in Raft."""
+        """Whether the node runs Raft."""
         return self.node.raft or self.directory.kind == "raft"
 
     @property
     def folder(self) -> str | None:
-        """Where it keeps what must survive a crash; None for the memory."""
+        """The data directory, or None if the node keeps everything in memory."""
         return None if self.node.data == MEMORY else self.node.data
 
     def address(self, listening: str) -> TcpAddress:
-        """Return where others reach the node, once it is known where it is ``listening``."""
+        """Return the address that other nodes connect to, given the bound address ``listening``."""
         found = parse_target(self.node.advertise or self.peers.get(self.node.name) or listening)
         assert isinstance(found, TcpAddress)
         return found
 
 
 def _section(section: str, settings: Mapping[str, Setting]) -> Any:
-    """Return the settings of a part; what nobody sets is left to it."""
+    """Build the settings object of one section."""
     names = [name for name in KEYS if name.startswith(f"{section}.")]
-    # The defaults of a part may depend on what else it is told.
+    # Pass only the keys that were set: a default may depend on the other values.
     given = {name.partition(".")[2]: settings[name].value for name in names if settings[name].place != "default"}
     made = SECTIONS[section](**given)
     return made.cluster_security() if section == "security" else made
 
 
-def _misfit(section: str, text: str, settings: Mapping[str, Setting]) -> ConfigurationMistake:
-    """Return the mistake that the settings of a part have found, in the words of a file."""
+def _section_error(section: str, text: str, settings: Mapping[str, Setting]) -> ConfigIssue:
+    """Convert a settings object's validation error to one that names configuration keys."""
     kind = SECTIONS[section].__name__
-    # A part names its fields; that is how it is known which of the keys it means.
+    # The error text contains the field names, which identify the keys.
     meant = [
         f"{section}.{one.name}"
         for one in fields(SECTIONS[section])
@@ -169,21 +168,21 @@ def _misfit(section: str, text: str, settings: Mapping[str, Setting]) -> Configu
     ]
     text = text.replace(f"{kind}.", f"{section}.")
     text = text if text.startswith(f"{section}.") else f"{section}: {text}"
-    return ConfigurationMistake(meant[0] if meant else section, text, _place(meant or KEYS, settings))
+    return ConfigIssue(meant[0] if meant else section, text, _place(meant or KEYS, settings))
 
 
 def _place(keys: Iterable[str], settings: Mapping[str, Setting]) -> str:
-    """Return where the first of some keys is set; nothing where none is."""
+    """Return the source location of the first of ``keys`` that is set, or an empty string."""
     places = (settings[key].place for key in keys)
     return next((place for place in places if place not in ("default", "the program")), "")
 
 
-def _order(mistake: ConfigurationMistake) -> tuple[str, int]:
+def _order(mistake: ConfigIssue) -> tuple[str, int]:
     file, _, line = mistake.place.rpartition(":")
     return (file, int(line)) if line.isdigit() else (mistake.place, 0)
 
 
-# --- what has to go together -------------------------------------------------------------------------
+# --- consistency rules -------------------------------------------------------------------------------
 
 
 def _listen(name: str, listen: str | None, peers: Mapping[str, str]) -> str:
@@ -204,34 +203,34 @@ def _reachable(advertise: str | None, name: str, listen: str | None, peers: Mapp
         where.literal and ip_address(where.host.partition("%")[0]).is_unspecified
     ):
         return None
-    return f"node.advertise is missing; others cannot be told to connect to {where}: say host:port"
+    return f"node.advertise is missing: other nodes cannot connect to {where}; set it to host:port"
 
 
-def _kept(data: str | None, raft: object, kind: str) -> str | None:
+def _has_data_folder(data: str | None, raft: object, kind: str) -> str | None:
     if data is not None or not (raft or kind == "raft"):
         return None
-    return f"node.data is missing; Raft needs a folder for its promises, or '{MEMORY}' for a trial"
+    return f"node.data is missing: Raft needs a directory for its log (or '{MEMORY}', for tests only)"
 
 
-def _asked(endpoints: tuple[str, ...], kind: str) -> str | None:
+def _has_endpoints(endpoints: tuple[str, ...], kind: str) -> str | None:
     if kind == "etcd" and not endpoints:
-        return "directory.endpoints is missing; it must be a list of the members of etcd, each host:port"
+        return "directory.endpoints is missing; it must list the etcd members, each as host:port"
     if kind != "etcd" and endpoints:
-        return f"directory.endpoints is of no use with directory.kind {kind!r}; it must be 'etcd', or there are none"
+        return f"directory.endpoints is set, but directory.kind is {kind!r}; set the kind to 'etcd' or remove them"
     return None
 
 
 _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.name", "peers"), _listed),
     (("node.advertise", "node.name", "node.listen", "peers"), _reachable),
-    (("node.data", "node.raft", "directory.kind"), _kept),
-    (("directory.endpoints", "directory.kind"), _asked),
+    (("node.data", "node.raft", "directory.kind"), _has_data_folder),
+    (("directory.endpoints", "directory.kind"), _has_endpoints),
 )
-"""What is asked of some keys together; the first of them has the mistake."""
+"""Rules over several keys. An error is reported for the first key of its rule."""
 
 
 def _contradictions(value: Callable[[str], Any], wrong: frozenset[str]) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield what does not go together, and which keys: of those that are not wrong by themselves."""
+    """Yield the keys and the message of each violated rule. Rules that involve an invalid key are skipped."""
     for keys, rule in _RULES:
         if wrong.isdisjoint(keys):
             text = rule(*map(value, keys))

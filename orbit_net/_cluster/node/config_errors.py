@@ -1,4 +1,4 @@
-"""What is wrong with a configuration: all of it at once."""
+"""Validation errors of a node configuration, collected so that all are reported together."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
-class ConfigurationMistake:
-    """One of them: the ``key``, the ``text`` that says what is wrong and what is allowed, and where it stands.
+class ConfigIssue:
+    """One error in a node configuration: the ``key``, the message ``text``, and the source location ``place``.
 
-    ``place`` is ``node.toml:12`` or ``$ORBIT_NET_NODE_NAME``, and empty for what a program gives.
+    ``place`` is ``node.toml:12`` or ``$ORBIT_NET_NODE_NAME``, and empty for a value given in code.
     """
 
     key: str
@@ -30,12 +30,18 @@ class ConfigurationMistake:
 
 
 @set_module("orbit_net.node")
-class ConfigurationMistakes(ConfigurationError):
-    """A node's configuration cannot be used; ``mistakes`` has each of its mistakes, and the text a line for each."""
+class ConfigValidationError(ConfigurationError):
+    """A node configuration is invalid. ``mistakes`` holds each :class:`ConfigIssue`; the message has one line
+    for each.
+    """
 
-    def __init__(self, mistakes: Sequence[ConfigurationMistake]) -> None:
+    def __init__(self, mistakes: Sequence[ConfigIssue]) -> None:
         super().__init__(tuple(mistakes))
         self.mistakes = tuple(mistakes)
 
     def __str__(self) -> str:
         return "\n".join(printable(str(mistake)) for mistake in self.mistakes)
+
+
+ConfigurationMistake = ConfigIssue
+ConfigurationMistakes = ConfigValidationError

@@ -1,4 +1,4 @@
-"""Where a node finds the others: a list of peers, or a service that it joins while it runs."""
+"""The node's actor directory: the static peer list, or etcd or the Raft key space, joined in the background."""
 
 from __future__ import annotations
 
@@ -24,14 +24,16 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
-_PAUSE: Final = 0.5
-"""Seconds between two tries to join."""
-_LEAVING: Final = 1.0
-"""Seconds for each answer to a node that leaves."""
+_RETRY: Final = 0.5
+"""Seconds between attempts to join."""
+_SHUTDOWN_TIMEOUT: Final = 1.0
+"""Timeout in seconds for each directory request during shutdown."""
 
 
 class PeerDirectory(StaticNodeResolver):
-    """The peers of a configuration. Each is taken to host what this node hosts, for all run the same program."""
+    """A directory of the configured peers. All run the same program, so each is assumed to host this node's actor
+    types.
+    """
 
     def __init__(self, peers: Iterable[NodeInfo], local: NodeId) -> None:
         super().__init__(peers, local=local)
@@ -39,105 +41,104 @@ class PeerDirectory(StaticNodeResolver):
         self._types: tuple[str, ...] = ()
 
     async def join(self, info: NodeInfo) -> None:
-        """List this node, if the configuration does not."""
+        """Add this node if the configuration does not list it."""
         if not self.knows(info.id):
             self.add(replace(info, capabilities=_hosting(info.capabilities, self._types)))
 
     def host_also(self, actor_type: str) -> None:
-        """Have all nodes host one more type."""
+        """Add an actor type to all nodes."""
         self.host((*self._types, actor_type))
 
-    async def tell_types(self) -> None:
-        """Nobody has to be told."""
+    async def publish_types(self) -> None:
+        """Do nothing: a static directory has no registry to update."""
 
     def host(self, types: Collection[str]) -> None:
-        """Have all nodes host these types."""
+        """Set the actor types of all nodes."""
         self._types = tuple(types)
         for info in self.nodes:
             self.add(replace(info, capabilities=_hosting(info.capabilities, self._types)))
 
     @property
     def trouble(self) -> str | None:
-        """What keeps this node from its place; a list has nothing against it."""
-        return None if self.knows(self._id) else "it does not listen yet"
+        """Why this node is not in the directory, or None if it is."""
+        return None if self.knows(self._id) else "the node is not listening yet"
 
 
 class JoinedDirectory:
-    """A directory that this node joins, and is patient with: it may be away when the node begins.
+    """An etcd-compatible directory that may be unavailable when the node starts.
 
-    ``make(address)`` gives a resolver for the node at an address, and can be called again, for a resolver is opened
-    once. Questions wait until one is joined, as long as whoever asks them; :meth:`join` runs until then. What is known
-    without asking is nothing before.
+    :meth:`join` retries until it succeeds. Lookups wait for that, bounded by their caller's deadline. ``make(address)``
+    creates a resolver for each attempt, because a resolver can be opened only once.
     """
 
     def __init__(self, make: Callable[[str], EtcdNodeResolver], address: str) -> None:
         self._make = make
         self._resolver = make(address)
         self._joined = False
-        self._told: tuple[str, ...] | None = None
+        self._published: tuple[str, ...] | None = None
         self._changed = Signal()
-        self._patience = inf
+        self._release_timeout = inf
         self._changes: dict[object, tuple[NodeChange, Callable[[], None]]] = {}
         self._types: tuple[str, ...] = ()
-        self._reason = "it has not joined the directory yet"
+        self._reason = "the node has not joined the directory yet"
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._resolver, name)
 
     async def join(self, info: NodeInfo) -> None:
-        """Register this node, however often that has to be tried."""
+        """Register this node, retrying until it succeeds."""
         gate = LogRateLimiter(OUTAGE)
         while True:
             self._renew(info.target)
             try:
                 await self._resolver.open()
-                self._told = self._types
-                await self._resolver.join(replace(info, capabilities=_hosting(info.capabilities, self._told)))
+                self._published = self._types
+                await self._resolver.join(replace(info, capabilities=_hosting(info.capabilities, self._published)))
             except OrbitError as error:
-                self._reason = f"it has not joined the directory: {error}"
+                self._reason = f"the node has not joined the directory: {error}"
                 level = gate.level(anyio.current_time())
-                _log.log(level, "%s has not joined its directory, and tries again: %s", info.id, error)
+                _log.log(level, "%s failed to join the directory, retrying: %s", info.id, error)
                 await self._resolver.aclose()
             else:
                 break
-            await anyio.sleep(_PAUSE)
+            await anyio.sleep(_RETRY)
         self._joined = True
         self._changed.set()
-        await self.tell_types()
+        await self.publish_types()
 
     def _renew(self, address: str) -> None:
         self._resolver = self._make(address)
         self._changes = {key: (change, self._resolver.subscribe(change)) for key, (change, _) in self._changes.items()}
 
     def host(self, types: Collection[str]) -> None:
-        """Host these types of actors from now on; questions wait until :meth:`tell_types` has said so."""
+        """Set this node's actor types. Lookups wait until :meth:`publish_types` has registered them."""
         self._types = tuple(types)
 
-    async def tell_types(self) -> None:
-        """Register those that are new, once there is a place for that."""
+    async def publish_types(self) -> None:
+        """Register changed actor types in the directory, if the node has joined."""
         node, types = self._resolver.node, self._types
-        if not self._joined or node is None or types == self._told:
+        if not self._joined or node is None or types == self._published:
             return
         try:
             await self._resolver.set_capabilities(_hosting(node.capabilities, types))
-        except OrbitError as error:  # it is said again with the next sign of life
-            _log.warning("%s has not told the directory of all of its types yet: %s", node.id, error)
-        self._told = types
+        except OrbitError as error:  # the next keepalive writes them again
+            _log.warning("%s failed to register its actor types in the directory, retrying: %s", node.id, error)
+        self._published = types
         self._changed.set()
 
     async def aclose(self) -> None:
-        """Leave."""
+        """Leave the directory."""
         await self._resolver.aclose()
 
     @property
     def trouble(self) -> str | None:
-        """What keeps this node from its place; None while it has it."""
+        """Why this node is not in the directory, or None if it is."""
         if not self._joined:
             return self._reason
-        return None if self._resolver.lease is not None else "it has no lease in the directory"
+        return None if self._resolver.lease is not None else "the node has no lease in the directory"
 
     def subscribe(self, change: NodeChange) -> Callable[[], None]:
-        """Have ``change`` called for each node that joins, drains or is gone; return what ends that."""
+        """Call ``change`` for each node that joins, drains or leaves. Return a function that unsubscribes."""
         key = object()
         self._changes[key] = change, self._resolver.subscribe(change)
 
@@ -147,10 +148,10 @@ class JoinedDirectory:
 
         return end
 
-    # --- questions, which wait -------------------------------------------------------------------------
+    # --- lookups, which wait for the join --------------------------------------------------------------
 
     async def _wait(self) -> None:
-        while not self._joined or self._told != self._types:
+        while not self._joined or self._published != self._types:
             await self._changed.wait()
 
     async def resolve_node(self, node_id: NodeId) -> str:
@@ -164,35 +165,34 @@ class JoinedDirectory:
         return await self._resolver.resolve_addressable(reference)
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the owner of an actor that these nodes do not take."""
+        """Return an owner for an actor, excluding the nodes ``without``."""
         await self._wait()
         return await self._resolver.resolve_elsewhere(reference, without)
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor."""
+        """Claim an actor for this node."""
         await self._wait()
         return await self._resolver.claim(reference)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Free an actor that this node owns."""
+        """Release an actor that this node owns."""
         if self._joined:
-            with anyio.move_on_after(self._patience):
+            with anyio.move_on_after(self._release_timeout):
                 await self._resolver.release(reference)
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Say that this node drains, or has stopped.
+        """Publish this node's status.
 
-        From then on the directory gets little time for an answer: it may go at the same moment, as when all nodes are
-        stopped together. Actors have to end in order while the node has its lease, and that frees them all when it
-        ends.
+        Once the node is draining, directory requests get a short timeout, because the directory may be stopping too.
+        Actors must deactivate while the lease is valid; its expiry releases any that remain.
         """
-        self._patience = inf if status is NodeStatus.ACTIVE else _LEAVING
+        self._release_timeout = inf if status is NodeStatus.ACTIVE else _SHUTDOWN_TIMEOUT
         if self._joined:
             try:
-                with anyio.move_on_after(_LEAVING):
+                with anyio.move_on_after(_SHUTDOWN_TIMEOUT):
                     await self._resolver.set_status(status)
             except OrbitError as error:
-                _log.debug("the directory was not told %s: %s", status.name, error)
+                _log.debug("failed to publish the status %s in the directory: %s", status.name, error)
 
     def __repr__(self) -> str:
         return f"<JoinedDirectory {self._resolver!r}, {self.trouble or 'joined'}>"
@@ -203,4 +203,4 @@ def _hosting(capabilities: NodeCapabilities, types: tuple[str, ...]) -> NodeCapa
 
 
 def _nothing() -> None:
-    """Nothing is subscribed any more."""
+    """The unsubscribe function of a subscription that has ended."""

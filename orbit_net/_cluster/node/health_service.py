@@ -1,4 +1,4 @@
-"""``orbit.shared.HealthService`` over a registry."""
+"""Orbit's own health service, ``orbit.shared.HealthService``, backed by a health registry."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _ORBIT: Final = "orbit"
 
 @set_module("orbit_net.health")
 class OrbitHealthService(HealthServiceBase):
-    """What the nodes of a cluster ask each other.
+    """Orbit's health service (``orbit.shared.HealthService``), which cluster nodes use to check each other.
 
-    ``registry`` is shared with a :class:`GrpcHealthService` so that both tell the same; without one it makes its own.
-    The service ``orbit`` is registered as SERVING unless the registry already knows it. When its server drains, every
-    service is NOT_SERVING, and watches end with that.
+    Share ``registry`` with a :class:`GrpcHealthService` so that both report the same status; by default a new one is
+    created. The service ``orbit`` is registered as SERVING unless the registry already has it. When the server drains,
+    every service becomes NOT_SERVING, and watches end after that update.
     """
 
     def __init__(self, registry: HealthRegistry | None = None) -> None:
@@ -38,7 +38,7 @@ class OrbitHealthService(HealthServiceBase):
         self.registry.set(_ORBIT, status)
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Answer with the status now; NOT_FOUND for a service that is not registered."""
+        """Return the current status of a service; NOT_FOUND if it is not registered."""
         return _response(one_status(self.registry, request.service))
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:

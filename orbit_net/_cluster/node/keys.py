@@ -1,4 +1,4 @@
-"""The keys of a node's configuration: one table for files, variables, programs, errors and the documentation."""
+"""The table of a node's configuration keys, used for files, environment variables, error messages and the docs."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
 
 PREFIX: Final = "ORBIT_NET_"
-"""What the variables begin with."""
+"""The prefix of the environment variables."""
 PEERS: Final = "peers"
-"""The key that is a table of names by itself."""
+"""The only top-level key; its value is a table of node names."""
 
 SECTIONS: Final[Mapping[str, type]] = {
     "node": NodeSettings,
@@ -54,14 +54,14 @@ SECTIONS: Final[Mapping[str, type]] = {
     "telemetry": TelemetrySettings,
     "drain": DrainLimits,
 }
-"""The settings that each section of a file makes."""
+"""The settings class of each section."""
 
 REQUIRED: Final = "node.name"
 
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """What a file may set: ``section.name``, what its value may be, what it is for, and its default."""
+    """A configuration key: its name (``section.name``), value type, description and default."""
 
     name: str
     kind: ValueKind
@@ -70,12 +70,12 @@ class Key:
 
     @property
     def variable(self) -> str:
-        """The variable that sets it."""
+        """The environment variable that sets this key."""
         return PREFIX + self.name.replace(".", "_").upper()
 
     @property
     def secret(self) -> bool:
-        """Whether nobody is shown its value."""
+        """Whether the value must be redacted in all output."""
         return is_secret(self.kind)
 
 
@@ -84,62 +84,62 @@ _MAYBE: Final = Span(optional=True)
 
 _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
     "server": {
-        "max_concurrent_streams": (Count(), "calls at a time on one connection"),
-        "max_receive_message": (Bytes(), "the size of a request; without it, that of `transport.max_message_size`"),
-        "max_header_list": (Bytes(1_024), "the size of a request's headers"),
-        "compression": (Choice(("gzip", "deflate")), "how replies are compressed; without it, they are not"),
-        "backlog": (Count(), "connections that the system holds before they are accepted"),
-        "hide_methods": (Flag(), "have interceptors see calls of methods that do not exist"),
+        "max_concurrent_streams": (Count(), "concurrent calls per connection"),
+        "max_receive_message": (Bytes(), "maximum size of a request; default: `transport.max_message_size`"),
+        "max_header_list": (Bytes(1_024), "maximum size of a request's headers"),
+        "compression": (Choice(("gzip", "deflate")), "compression of responses; default: none"),
+        "backlog": (Count(), "length of the listening socket's accept queue"),
+        "hide_methods": (Flag(), "run interceptors for calls to unknown methods too"),
     },
     "transport": {
-        "max_connections_per_endpoint": (Count(), "connections to one other node"),
-        "connect_timeout": (_TIME, "for one attempt to connect"),
-        "request_timeout": (_TIME, "for one attempt of a call, and for an invocation whose caller names no time"),
-        "keep_alive_interval": (_MAYBE, "silence until the other end is asked whether it is there"),
-        "keep_alive_timeout": (_TIME, "for its answer"),
-        "max_message_size": (Bytes(), "the size of a message, both ways"),
+        "max_connections_per_endpoint": (Count(), "maximum connections to one other node"),
+        "connect_timeout": (_TIME, "timeout of one connection attempt"),
+        "request_timeout": (_TIME, "timeout of one call attempt, and the default timeout of an actor invocation"),
+        "keep_alive_interval": (_MAYBE, "idle time before an HTTP/2 keepalive ping is sent"),
+        "keep_alive_timeout": (_TIME, "timeout for the response to a keepalive ping"),
+        "max_message_size": (Bytes(), "maximum size of a message, in both directions"),
         "retry_attempts": (Count(0), "retries after the first attempt"),
-        "retry_backoff_initial": (_TIME, "the pause before the first retry"),
-        "retry_backoff_multiplier": (Factor(), "how much longer each further pause is"),
-        "tcp_keepalive": (_MAYBE, "the same silence for the system's own probes"),
-        "http2_adaptive_window": (Flag(), "let windows grow to what the line holds"),
-        "max_header_list": (Bytes(1_024), "the size of a response's headers, and of its trailers"),
+        "retry_backoff_initial": (_TIME, "delay before the first retry"),
+        "retry_backoff_multiplier": (Factor(), "factor by which each further retry delay grows"),
+        "tcp_keepalive": (_MAYBE, "idle time before TCP keepalive probes are sent"),
+        "http2_adaptive_window": (Flag(), "grow flow-control windows to the bandwidth-delay product"),
+        "max_header_list": (Bytes(1_024), "maximum size of a response's headers, and of its trailers"),
     },
     "actors": {
-        "idle": (_TIME, "after so long without an invocation an actor is deactivated"),
-        "max_actors": (Count(), "actors at a time on the node"),
-        "max_mailbox": (Count(), "invocations that wait for one actor"),
-        "deactivation": (_TIME, "for `on_deactivate`"),
+        "idle": (_TIME, "idle time after which an actor is deactivated"),
+        "max_actors": (Count(), "maximum active actors on the node"),
+        "max_mailbox": (Count(), "maximum queued invocations per actor"),
+        "deactivation": (_TIME, "timeout of `on_deactivate`"),
         "cancel_lost": (Flag(), "cancel methods when the node loses its lease"),
         "slow_turn": (_TIME, "a method that runs for longer is logged and shown by `status`"),
         "max_turn": (_MAYBE, "a method that runs for longer is cancelled"),
     },
     "raft": {
-        "election_timeout": (SpanRange(), "silence after which a leader is taken for lost"),
-        "heartbeat_interval": (_TIME, "between two signs of life of a leader"),
-        "tick": (_TIME, "the grain of both"),
+        "election_timeout": (SpanRange(), "range of the random election timeout"),
+        "heartbeat_interval": (_TIME, "interval between a leader's heartbeats"),
+        "tick": (_TIME, "resolution of the election and heartbeat timers"),
         "snapshot_threshold": (Count(), "entries after which the log is compacted"),
-        "max_snapshot": (Bytes(), "the size of a snapshot of another node"),
-        "proposal_timeout": (_TIME, "for a proposal whose caller names no time"),
+        "max_snapshot": (Bytes(), "maximum size of a snapshot received from another node"),
+        "proposal_timeout": (_TIME, "default timeout of a proposal"),
     },
     "transactions": {
-        "timeout": (_TIME, "for the votes of one transaction"),
-        "idle_timeout": (_TIME, "how long one may collect operations"),
-        "completion_timeout": (_TIME, "how long a commit waits until all have carried it out"),
-        "resend_initial": (_TIME, "until a participant without an answer is told again"),
-        "resend_max": (_TIME, "the longest time until then"),
-        "lock_timeout": (_TIME, "how long a transaction waits for others that want the same actors"),
-        "max_transactions": (Count(), "transactions at a time"),
-        "max_operations": (Count(), "operations of one transaction"),
+        "timeout": (_TIME, "timeout of a transaction's prepare phase"),
+        "idle_timeout": (_TIME, "how long a transaction may stay open before it is prepared"),
+        "completion_timeout": (_TIME, "how long a commit waits for all participants to apply it"),
+        "resend_initial": (_TIME, "initial delay before a message is resent to a silent participant"),
+        "resend_max": (_TIME, "maximum of that resend delay"),
+        "lock_timeout": (_TIME, "how long a transaction waits for actors that others have locked"),
+        "max_transactions": (Count(), "maximum concurrent transactions"),
+        "max_operations": (Count(), "maximum operations per transaction"),
     },
 }
-"""What operators set of the settings of the parts; programs set all of it."""
+"""The fields of the components' settings that files and variables can set. Code can set all fields."""
 
 
 def _keys() -> Iterator[Key]:
     for section, settings in SECTIONS.items():
         if section == "directory":
-            about = "the nodes of the cluster, this one among them, and where each is reached"
+            about = "the cluster's nodes, including this one, by name and address"
             yield Key(PEERS, Table(HostPort()), about, {})
         if section in _OF_PARTS:
             defaults = settings()
@@ -153,16 +153,16 @@ def _keys() -> Iterator[Key]:
 
 
 KEYS: Final[Mapping[str, Key]] = {key.name: key for key in _keys()}
-"""All that there are, by their names, in the order of the documentation."""
+"""All keys by name, in the order of the documentation."""
 
 
 def nearest(name: str) -> str:
-    """Return the key or section that is most like ``name``, which is none."""
+    """Return the known key or section that is most similar to the unknown ``name``."""
     section, _, last = name.rpartition(".")
 
     def likeness(known: str) -> float:
         of, _, known_last = known.rpartition(".")
-        # Most mistakes are one in a name, or a name in a wrong section.
+        # Most errors are a misspelled name, or a name in the wrong section.
         alike = SequenceMatcher(None, last, known_last).ratio()
         return alike + (SequenceMatcher(None, section, of).ratio() if section else 0.5 * (of == ""))
 

@@ -1,4 +1,4 @@
-"""What the value of a key may be: as a program gives it, as TOML has it, and as the text of a variable."""
+"""Value types of configuration keys. Each validates Python and TOML values, and parses environment variables."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class InvalidVariable(Exception):
 
 
 class WrongValue(Exception):
-    """A value, or the ``item`` of one (``.b``, ``[1]``), is not what is ``allowed``."""
+    """A value, or its element ``item`` (``.b``, ``[1]``), is invalid. ``allowed`` describes the valid values."""
 
     def __init__(self, value: Any, allowed: str, item: str = "") -> None:
         super().__init__(value, allowed, item)
@@ -55,25 +55,25 @@ class WrongValue(Exception):
 
 
 class ValueKind(Protocol):
-    """What a value may be."""
+    """The value type of a configuration key."""
 
     @property
     def allowed(self) -> str:
-        """What is allowed, after "it must be"."""
+        """A description of the valid values, to follow "it must be"."""
 
     def read(self, value: Any) -> Any:
-        """Return the value as the settings have it. Raises :class:`WrongValue`."""
+        """Validate and normalise a value. Raises :class:`WrongValue`."""
 
     def parse(self, text: str) -> Any:
-        """Return what TOML would have for the text of a variable; :meth:`read` refuses what makes no sense.
+        """Convert an environment variable to the equivalent TOML value, which :meth:`read` then validates.
 
-        Raises :class:`InvalidVariable` for what only a variable can get wrong.
+        Raises :class:`InvalidVariable` for errors that only a variable can have.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """Text that is not empty, and that ``check`` does not refuse with a :class:`ConfigurationError`."""
+    """A non-empty string. ``check`` may reject it by raising :class:`ConfigurationError`."""
 
     allowed: str = "text that is not empty"
     check: Callable[[str], object] | None = None
@@ -96,7 +96,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class Secret(Text):
-    """Text that nobody is shown."""
+    """A string that is redacted in all output."""
 
     def parse(self, text: str) -> str:
         """Return the text without the CR that an env file from Windows leaves."""
@@ -104,13 +104,13 @@ class Secret(Text):
 
 
 def is_secret(kind: ValueKind) -> bool:
-    """Whether nobody is shown values of this kind, right or wrong."""
+    """Return whether values of this type, valid or not, must be redacted."""
     return isinstance(getattr(kind, "item", kind), Secret)
 
 
 @dataclass(frozen=True, slots=True)
 class FilePath(Text):
-    """The path of a file or folder; in a file, from the folder that the file is in. ``~`` is the home folder."""
+    """A file system path. In a file, it is relative to that file's directory. ``~`` is the home directory."""
 
     allowed: str = "a path"
 
@@ -129,7 +129,7 @@ class FilePath(Text):
 
     @staticmethod
     def beside(folder: str, value: Any) -> Any:
-        """Return a path as seen from ``folder``; names in colons, as ``:memory:``, are none."""
+        """Resolve a path relative to ``folder``. Special names such as ``:memory:`` are unchanged."""
         if not isinstance(value, str) or not value or value[0] == ":" or "\0" in value:
             return value
         return _unless_in_use(os.path.join(folder, value), os.path.join(folder, os.path.expanduser(value)))
@@ -145,13 +145,13 @@ def _unless_in_use(literal: str, meant: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class HostPort:
-    """An address: one to connect to, or with ``listening`` one to listen on."""
+    """An address to connect to, or with ``listening``, to listen on."""
 
     listening: bool = False
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return "host:port, or unix:/path" if self.listening else "host:port"
 
     def read(self, value: Any) -> str:
@@ -171,13 +171,13 @@ class HostPort:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One of some words."""
+    """One of a fixed set of words."""
 
     words: tuple[str, ...]
 
     @property
     def allowed(self) -> str:
-        """The words."""
+        """A description of the valid values."""
         return f"{', '.join(map(repr, self.words[:-1]))} or {self.words[-1]!r}"
 
     def read(self, value: Any) -> str:
@@ -220,7 +220,7 @@ class Count:
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"an integer of at least {self.least}"
 
     def read(self, value: Any) -> int:
@@ -243,7 +243,7 @@ class WholeSeconds(Count):
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"whole seconds, at least {self.least}, or text such as '10s'"
 
     def read(self, value: Any) -> int:
@@ -257,7 +257,7 @@ class Bytes(Count):
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"bytes, at least {self.least}, or text such as '16MiB'"
 
     def read(self, value: Any) -> int:
@@ -282,7 +282,7 @@ class Factor:
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"a number of at least {self.least:g}"
 
     def read(self, value: Any) -> float:
@@ -298,9 +298,9 @@ class Factor:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A time: seconds, or text such as ``"150ms"``, ``"1m30s"``; above 0, or with ``zero`` at least 0.
+    """A duration: seconds, or text such as ``"150ms"`` or ``"1m30s"``. Positive, or with ``zero`` non-negative.
 
-    With ``optional``, false means that there is none.
+    With ``optional``, false disables the setting.
     """
 
     zero: bool = False
@@ -308,7 +308,7 @@ class Span:
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         least = "at least" if self.zero else "above"
         return f"{least} 0 seconds, or text such as '150ms' or '5m'{', or false for none' if self.optional else ''}"
 
@@ -331,9 +331,9 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class SpanRange:
-    """The least and the greatest of a time."""
+    """A range of durations."""
 
-    allowed: str = "two times, the least and the greatest, as [0.15, 0.3]"
+    allowed: str = "two durations, the minimum and the maximum, such as [0.15, 0.3]"
 
     def read(self, value: Any) -> tuple[float, float]:
         """Return the seconds of both."""
@@ -356,13 +356,13 @@ class SpanRange:
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """A list, each item of which is an ``item``; in a variable, with commas between them."""
+    """A list of values of the type ``item``; comma-separated in an environment variable."""
 
     item: ValueKind
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"a list, and each item {self.item.allowed}"
 
     def read(self, value: Any) -> tuple[Any, ...]:
@@ -372,7 +372,7 @@ class Listing:
         return tuple(_read_item(self.item, item, f"[{number}]") for number, item in enumerate(value))
 
     def parse(self, text: str) -> list[Any]:
-        """Split the text. An empty variable is no list of secrets: whatever was to fill it has probably failed."""
+        """Split the text. An empty list of secrets is rejected: the step that sets the variable has probably failed."""
         if is_secret(self) and not text.strip():
             raise InvalidVariable("is set but empty; give it a value, or unset the variable")
         return [self.item.parse(part.strip()) for part in text.split(",")] if text.strip() else []
@@ -380,13 +380,13 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Names, each with an ``item``; in a variable ``a=…,b=…``."""
+    """A table from names to values of the type ``item``; ``a=…,b=…`` in an environment variable."""
 
     item: ValueKind
 
     @property
     def allowed(self) -> str:
-        """What is allowed."""
+        """A description of the valid values."""
         return f"a table of names, each with {self.item.allowed}"
 
     def read(self, value: Any) -> dict[str, Any]:
@@ -414,7 +414,7 @@ def _read_item(kind: ValueKind, value: Any, item: str) -> Any:
 
 
 def _number(text: str) -> Any:
-    """Return the number that a text is, or the text."""
+    """Return the text as a float if it is one, otherwise unchanged."""
     try:
         return float(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""How the connections of this process to others are, by their targets."""
+"""The connectivity and circuit breaker states of this process's outgoing connections, by target, for status reports."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from typing import Final
 from orbit_net._base.lru import BoundedDict
 from orbit_net.observe import BreakerMoved, Observation, SubchannelChanged, observe
 
-_MOST: Final = 1_000
-"""Targets that are remembered."""
+_MAX_TARGETS: Final = 1_000
+"""The maximum number of targets that are tracked."""
 _BEST_FIRST: Final = ("ready", "connecting", "transient failure", "idle")
 
 
 class LinkStates:
-    """Remembers what :mod:`orbit_net.observe` tells of connections while it is open."""
+    """Tracks the connectivity events of :mod:`orbit_net.observe` while it is open."""
 
     def __init__(self) -> None:
-        self.breakers: BoundedDict[str, str] = BoundedDict(_MOST)
-        """The states of the circuit breakers that have ever moved."""
-        self._states: BoundedDict[str, Counter[str]] = BoundedDict(_MOST)
+        self.breakers: BoundedDict[str, str] = BoundedDict(_MAX_TARGETS)
+        """The state of each circuit breaker that has ever changed state."""
+        self._states: BoundedDict[str, Counter[str]] = BoundedDict(_MAX_TARGETS)
         self._observations: list[Observation] = []
 
     def open(self) -> None:
-        """Begin."""
+        """Start observing."""
         self._observations = [observe(self._note, SubchannelChanged), observe(self._move, BreakerMoved)]
 
     def close(self) -> None:
-        """End; may be called more than once."""
+        """Stop observing. Idempotent."""
         while self._observations:
             self._observations.pop().close()
 
@@ -35,7 +35,7 @@ class LinkStates:
         states = self._states.get(event.target)
         if states is None:
             states = self._states[event.target] = Counter()
-        # Several connections to one target each have a state; nobody tells of the one that they begin in.
+        # Each connection to a target has its own state. No event reports the initial one.
         if states[event.before]:
             states[event.before] -= 1
         if event.after != "shutdown":

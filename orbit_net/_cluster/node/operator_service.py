@@ -1,4 +1,4 @@
-"""``orbit.node.OperatorService``: what operators ask a node, and tell it to do."""
+"""``orbit.node.OperatorService``: node status, listing and resolving transactions, and draining."""
 
 from __future__ import annotations
 
@@ -37,23 +37,23 @@ if TYPE_CHECKING:
     from orbit_net.transactions import TransactionId
 
 
-_MOST: Final = 1_000
-"""Transactions of one answer, unless less are asked for."""
-_EXPOSED: Final = "they may have the node leave, and end transactions that are in doubt"
+_MAX_TRANSACTIONS: Final = 1_000
+"""The maximum number of transactions in one response."""
+_EXPOSED: Final = "they can shut the node down and resolve in-doubt transactions"
 
 
 class OperatorService(OperatorServiceBase):
-    """Answers operators; ``leave()`` has the node begin to leave.
+    """The administration service of a node. ``leave()`` starts the node's graceful shutdown.
 
-    With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` is asked about each call; and who changes
-    something has to prove that he is a node of the cluster, by its certificate say, or to call from the node's own
-    machine. Without it, everybody may do everything.
+    With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` callback checks each call, and a call that
+    changes something must come from an authenticated cluster node or from this machine. Without it, there is no access
+    control.
     """
 
     def __init__(self, parts: NodeParts, readiness: Readiness, links: LinkStates, leave: Callable[[], object]) -> None:
         security = parts.config.security
         self.exposed = _EXPOSED if security is None else None
-        """What a server warns of that strangers can reach."""
+        """The server's warning if unauthenticated peers can reach this service."""
         self._parts = parts
         self._readiness = readiness
         self._links = links
@@ -62,41 +62,41 @@ class OperatorService(OperatorServiceBase):
         self._began = time.monotonic()
 
     def check(self, *, changes: bool) -> None:
-        """Refuse with PERMISSION_DENIED who may not ask."""
+        """Raise PERMISSION_DENIED unless the caller is authorised."""
         call = current_call()
         reason = self._gate.authorize(call, call.peer)
         if reason is None and changes and not (_is_local(call.peer) or self._is_member(call.peer)):
-            reason = "an operator shows the certificate of a node, or calls from this node's own machine"
+            reason = "this operation requires a node's certificate, or a call from this node's own machine"
         if reason is not None:
             raise self._gate.refusal(call.peer, reason)
 
     def _is_member(self, peer: Peer) -> bool:
         security = self._parts.config.security
-        # Any client may have a certificate of the same authority.
+        # A certificate from the same CA is not enough: any client may have one.
         return security is None or any(security.proves(peer, node) for node in self._parts.homes.addresses)
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
-        """Tell how the node is now."""
+        """Return the node's current status."""
         self.check(changes=False)
         return report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
 
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""
         self.check(changes=False)
-        now = time.time()  # once: ages that are of different moments would be out of order
+        now = time.time()  # read once, so that the ages sort consistently
         found = self._doubtful(now)
         if not request.in_doubt:
             found += self._coordinated(now)
         found = [one for one in found if one.transaction_id.startswith(request.id_prefix.lower())]
         found.sort(key=lambda one: -one.age)
-        most = min(request.limit or _MOST, _MOST)
-        return ListTransactionsResponse(transactions=found[:most], more=len(found) > most)
+        limit = min(request.limit or _MAX_TRANSACTIONS, _MAX_TRANSACTIONS)
+        return ListTransactionsResponse(transactions=found[:limit], more=len(found) > limit)
 
     def _doubtful(self, now: float) -> list[OpenTransactionReport]:
         participants = self._parts.transactions.participants
         return [
             _open(identity, "participant", "in doubt", (one.reference for one in participants.knowing(identity)), now)
-            for identity in participants.doubtful
+            for identity in participants.in_doubt_transactions
         ]
 
     def _coordinated(self, now: float) -> list[OpenTransactionReport]:
@@ -106,10 +106,14 @@ class OperatorService(OperatorServiceBase):
         ]
 
     async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
-        """End a transaction in doubt; NOT_FOUND where it is not, FAILED_PRECONDITION where its coordinator answers."""
+        """Commit or abort an in-doubt transaction.
+
+        Fails with NOT_FOUND if it is not in doubt here, and with FAILED_PRECONDITION if its coordinator responds.
+        """
         self.check(changes=True)
         participants = self._parts.transactions.participants
-        found = [identity for identity in participants.doubtful if identity.id == request.transaction_id.lower()]
+        in_doubt = participants.in_doubt_transactions
+        found = [identity for identity in in_doubt if identity.id == request.transaction_id.lower()]
         if not found:
             text = f"the transaction {request.transaction_id} is not in doubt on {self._parts.node_id}"
             raise GRPCError(Status.NOT_FOUND, text)
@@ -124,7 +128,7 @@ class OperatorService(OperatorServiceBase):
         return ResolveTransactionResponse(actors=actors)
 
     async def drain(self, request: DrainRequest) -> DrainResponse:
-        """Have the node leave, as a signal does."""
+        """Start a graceful shutdown, as SIGTERM does."""
         self.check(changes=True)
         self._leave()
         return DrainResponse()
@@ -145,7 +149,7 @@ def _open(
 
 
 def _is_local(peer: Peer) -> bool:
-    """Whether somebody is on this machine."""
+    """Return whether the peer is on this machine."""
     if not isinstance(peer.address, tuple):
         return True
     host: Any = ip_address(peer.address[0].partition("%")[0])

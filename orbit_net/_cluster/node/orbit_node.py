@@ -1,4 +1,4 @@
-"""A node of a cluster, whole: all of its parts, one server, one life."""
+"""``OrbitNode``: a complete cluster node, which runs all components on one server and manages their lifecycle."""
 
 from __future__ import annotations
 
@@ -54,13 +54,17 @@ _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 @set_module("orbit_net.node")
 class OrbitNode(Openable):
-    """A node as its configuration describes it: actors, transactions, Raft, health, and the operators' service.
+    """A complete cluster node: actors, transactions, Raft, health checks and the operator service on one server.
 
-    ``services`` are further ones of the program's own, and ``interceptors`` stand around all of them;
-    ``state_machine`` is what Raft replicates, instead of a key space that speaks etcd's interface.
+    Entering the context returns once the node is listening. It then joins the cluster in the background;
+    :meth:`wait_ready` and invocations wait for that. Exiting the context stops the node immediately, so call
+    :meth:`run` or :meth:`drain` first for a graceful shutdown.
 
-    Entering it returns when it listens. It joins the cluster by itself then; :meth:`wait_ready` waits for that, and so
-    do invocations. Leaving the block ends everything at once: :meth:`run`, or :meth:`drain`, before it loses nothing.
+    Args:
+        config: The node's configuration.
+        services: The application's own gRPC services, served on the same port.
+        state_machine: The state machine that Raft replicates, instead of the etcd-compatible key space.
+        interceptors: Server interceptors for all services, including the built-in ones.
 
     Example::
 
@@ -80,8 +84,8 @@ class OrbitNode(Openable):
         instance("config", config, NodeConfig, optional=False)
         self.config = config
         self.metrics = Metrics()
-        news = Signal()
-        parts = new_parts(config, self.metrics, state_machine=state_machine, handlers=[LeaderWatch(news)])
+        leader_changed = Signal()
+        parts = new_parts(config, self.metrics, state_machine=state_machine, handlers=[LeaderWatch(leader_changed)])
         self._parts = parts
         self.actors: ActorNode = parts.actors
         self.transactions: TransactionNode = parts.transactions
@@ -89,7 +93,7 @@ class OrbitNode(Openable):
         self.directory = parts.directory
         self.health = HealthRegistry()
         self._links = LinkStates()
-        self._readiness = Readiness(parts, self.health, service_names(services), news)
+        self._readiness = Readiness(parts, self.health, service_names(services), leader_changed)
         self._operators = OperatorService(parts, self._readiness, self._links, self.leave)
         self._homes_service = HomesService(parts, self._operators)
         self.server = self._new_server(services, interceptors)
@@ -130,20 +134,20 @@ class OrbitNode(Openable):
 
     @property
     def node_id(self) -> NodeId:
-        """Who the node is."""
+        """The node's ID."""
         return self.config.node_id
 
     @property
     def address(self) -> str:
-        """Where others reach it, ``host:port``; empty before it listens."""
+        """The ``host:port`` that other nodes connect to; empty until the node is listening."""
         return self._parts.address
 
     @property
     def stage(self) -> Stage:
-        """Where it is in its life."""
+        """The node's current lifecycle stage."""
         return self._readiness.stage
 
-    # --- what it hosts -----------------------------------------------------------------------------
+    # --- registration ------------------------------------------------------------------------------
 
     def register(
         self,
@@ -152,24 +156,30 @@ class OrbitNode(Openable):
         name: str | None = None,
         factory: Callable[[AddressableReference], Any] | None = None,
     ) -> None:
-        """Host actors of a class, from now on; see :meth:`ActorServer.register`."""
+        """Start hosting actors of a class. See :meth:`ActorServer.register`."""
         self.actors.register(actor_class, name=name, factory=factory)
         self.directory.host(self.actors.actors.addressable_types)
         if self._tasks.opened:
-            self._tasks.start_soon(self.directory.tell_types)
+            self._tasks.start_soon(self.directory.publish_types)
 
-    def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
-        """Have actors of a type take part in transactions; see :meth:`TransactionNode.register`.
+    def register_participant(self, actor_type: str, behaviour: Behaviour) -> None:
+        """Register an actor type as a transaction participant. See :meth:`TransactionNode.register`.
 
-        Their state is stored on the nodes that founded the cluster. All nodes have to register the same types.
+        Its state is stored on the nodes that founded the cluster. All nodes must register the same types.
         """
         self.transactions.register(actor_type, behaviour)
         self._parts.homes.host(actor_type)
 
-    # --- life --------------------------------------------------------------------------------------
+    def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
+        """Call :meth:`register_participant`; this is its earlier name."""
+        self.register_participant(actor_type, behaviour)
+
+    # --- lifecycle ---------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Open the parts, listen, and begin to join. Raises :class:`ConfigurationError`, :class:`StorageError`."""
+        """Open storage, listen, and start joining the cluster. Raises :class:`ConfigurationError`,
+        :class:`StorageError`.
+        """
         self._tasks.check_new()
         try:
             with opening("a node"):
@@ -183,7 +193,7 @@ class OrbitNode(Openable):
         if self.config.folder is not None:
             await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
         self._links.open()
-        # Before what they count.
+        # Metrics open first, so that they count everything.
         if self._page is None:
             self.metrics.open()
         else:
@@ -193,7 +203,7 @@ class OrbitNode(Openable):
             if self._parts.keyspace is not None:
                 await self._parts.keyspace.open()
             await self.raft.start(new_transport(self.config))
-        # The logs are read before anybody is answered. What is opened last is closed first, as actors have to be.
+        # The logs are recovered before any call is served. Actors open last, so that they close first.
         await self._parts.homes.open(self.transactions)
         await self.server.open()
         await self.actors.open()
@@ -202,10 +212,10 @@ class OrbitNode(Openable):
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
         self._parts.homes.address = info.target
         if isinstance(self.directory, PeerDirectory):
-            await self.directory.join(info)  # at once, for there is nobody to wait for
+            await self.directory.join(info)  # a static directory never blocks
         if self._parts.keyspace is not None:
             self._parts.keyspace.update_node_address(self.node_id, info.target)
-        _log.info("%s listens on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
+        _log.info("%s is listening on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})
         self._tasks.start_soon(self._readiness.run)
         for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
             self._tasks.start_soon(task)
@@ -223,17 +233,17 @@ class OrbitNode(Openable):
             await self.actors.announce()
 
     async def _watch_raft(self, raft: RaftConsensus) -> None:
-        """Leave when Raft has failed: a new start may help, and staying does not."""
+        """Shut the node down if Raft fails: only a restart can help."""
         try:
             await raft.wait_stopped()
         except OrbitError as error:
-            _log.error("%s leaves, for Raft has failed: %s", self.node_id, error)
+            _log.error("%s is shutting down because Raft failed: %s", self.node_id, error)
             self._failure = error
             self.leave()
 
     async def aclose(self) -> None:
-        """End at once. :meth:`drain` before it loses nothing."""
-        # Actors give up their places in the directory, which may be on this server.
+        """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
+        # Actors close first: they release their entries in the directory, which may be on this server.
         closers = [self._tasks.close, self.actors.aclose]
         if not isinstance(self.directory, PeerDirectory):
             closers.append(self.directory.aclose)
@@ -250,30 +260,30 @@ class OrbitNode(Openable):
             self.metrics.close()
             self._links.close()
             if self._tasks.opened:
-                _log.info("%s has ended", self.node_id, extra={"node": str(self.node_id)})
+                _log.info("%s has stopped", self.node_id, extra={"node": str(self.node_id)})
 
     async def wait_ready(self) -> None:
-        """Wait until the node has its place in the cluster, and Raft a leader."""
+        """Wait until the node has joined the directory and Raft, if it is enabled, has a leader."""
         self._check()
         await self._readiness.wait_ready()
 
     async def wait_stage(self, *stages: Stage) -> None:
-        """Wait until the node is in one of some stages of its life."""
+        """Wait until the node is in one of the given lifecycle stages."""
         self._check()
         await self._readiness.wait_stage(*stages)
 
     async def run(self, *, signals: Collection[signal.Signals] = _SIGNALS) -> None:
-        """Serve until one of ``signals``, or an operator's order, and then leave as :meth:`drain` does.
+        """Serve until one of ``signals`` or an operator's drain request arrives, then shut down as :meth:`drain` does.
 
-        A second signal ends the calls that are open. Raises what has ended Raft, if it has failed. Python gives signals
-        to the main thread only: elsewhere, ``signals=()`` has to be given.
+        A second signal cancels the open calls. If Raft has failed, its error is raised. Python delivers signals only to
+        the main thread, so pass ``signals=()`` on other threads.
         """
         self._check()
         if signals:
             check_thread("OrbitNode.run")
             with SignalWatch(signals) as watch:
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._heed, watch)
+                    tasks.start_soon(self._handle_signals, watch)
                     await self._readiness.wait_stage(Stage.GONE)
                     tasks.cancel_scope.cancel()
         else:
@@ -281,27 +291,32 @@ class OrbitNode(Openable):
         if self._failure is not None:
             raise self._failure
 
-    async def _heed(self, watch: SignalWatch) -> None:
+    async def _handle_signals(self, watch: SignalWatch) -> None:
         number = await watch.wait()
-        _log.info("%s: %s leaves; once more ends it at once", number.name, self.node_id)
+        _log.info(
+            "received %s: %s is shutting down gracefully; a second signal stops it immediately",
+            number.name,
+            self.node_id,
+        )
         self.leave()
         number = await watch.wait()
-        _log.warning("%s: %s ends at once", number.name, self.node_id)
+        _log.warning("received %s: %s is stopping immediately", number.name, self.node_id)
         watch.leave()
         self._shutdown.abort()
 
     def leave(self) -> None:
-        """Begin to leave the cluster, once. Does not wait."""
+        """Start a graceful shutdown and return without waiting. Later calls have no effect."""
         if self.stage in (Stage.STARTING, Stage.SERVING) and self._tasks.running:
             self._readiness.enter(Stage.LEAVING)
             if self._joining is not None:
-                self._joining.cancel()  # nobody is to find a node that leaves
+                self._joining.cancel()  # a stopping node must not appear in the directory
             self._tasks.start_soon(self._shutdown.run)
 
     async def drain(self) -> None:
-        """Leave the cluster with nothing lost, in the order and within the limits of the configuration.
+        """Shut down gracefully: hand over Raft leadership and actors, then finish open calls, within ``config.drain``.
 
-        Returns when no call is open; leaving the block closes the rest. Cancellation leaves the node leaving.
+        Returns when no call is open; exiting the context closes the rest. The shutdown continues if this call is
+        cancelled.
         """
         self._check()
         self.leave()
@@ -313,11 +328,11 @@ class OrbitNode(Openable):
         self._tasks.check_home()
 
     def __repr__(self) -> str:
-        return f"<OrbitNode {self.node_id} on {self.address or 'no address'}, {self.stage.value}>"
+        return f"<OrbitNode {self.node_id} on {self.address or 'no address'}, {self.stage.name.lower()}>"
 
 
 def service_names(services: Collection[Any]) -> list[str]:
-    """Return the names of services, by which clients ask for their health; raises as :class:`Server` does."""
+    """Return the names of ``services``, as health checks use them. Raises the same errors as :class:`Server`."""
     return sorted({path.split("/")[1] for path in handlers_by_path(services)})
 
 

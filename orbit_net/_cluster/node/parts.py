@@ -1,4 +1,4 @@
-"""The parts of a node, made of its configuration."""
+"""Builds a node's components (directory, actors, transactions, Raft) from its configuration."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 _SILENCE = 10.0
-"""Seconds without an answer after which Raft connects to another node anew."""
+"""Seconds without a response after which Raft reconnects to a peer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +52,12 @@ class NodeParts:
 
     @property
     def node_id(self) -> NodeId:
-        """Who the node is."""
+        """The node's ID."""
         return self.config.node_id
 
     @property
     def address(self) -> str:
-        """Where others reach it; empty before it listens."""
+        """The address that other nodes connect to; empty until the node is listening."""
         return self.homes.addresses[self.node_id]
 
 
@@ -68,7 +68,7 @@ def new_parts(
     state_machine: StateMachine | IncrementalStateMachine | None,
     handlers: Iterable[RaftEventHandler],
 ) -> NodeParts:
-    """Make the parts; nothing is opened. Raises :class:`ConfigurationError`."""
+    """Create the components without opening them. Raises :class:`ConfigurationError`."""
     node_id, transport, security = config.node_id, config.transport, config.security
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
     directory = _new_directory(config, peers)
@@ -109,10 +109,14 @@ def _new_raft(
     state_machine: StateMachine | IncrementalStateMachine | None,
     handlers: Iterable[RaftEventHandler],
 ) -> tuple[RaftConsensus | None, KeyspaceServer | None, StateMachine | IncrementalStateMachine | None]:
-    """Return the node's Raft, the server of the key space unless a program has its own state, and the state machine."""
+    """Return Raft, the key space server (unless a custom state machine replaces it), and the state machine."""
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
-        reason = "is the directory already" if config.has_raft else "is not there: say node.raft = true"
-        raise ConfigurationError(f"a state machine of your own needs Raft, and that {reason}")
+        reason = (
+            "directory.kind = 'raft' already uses it for the key space"
+            if config.has_raft
+            else "it is disabled: set node.raft = true"
+        )
+        raise ConfigurationError(f"a custom state machine needs Raft, but {reason}")
     if not config.has_raft:
         return None, None, None
     namespace, folder = config.node.namespace, _folder(config, "raft")
@@ -136,7 +140,7 @@ def _addresses(config: NodeConfig) -> dict[NodeId, str]:
 
 
 def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInfo:
-    """Describe a node of the cluster."""
+    """Return the directory record of a node."""
     where = parse_target(address) if isinstance(address, str) else address
     assert isinstance(where, TcpAddress)
     tags = config.node.tags if name == config.node.name else {}
@@ -150,7 +154,7 @@ def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo]) -> PeerDirecto
 
 
 def _new_resolver(config: NodeConfig, address: str) -> EtcdNodeResolver:
-    """Return a resolver that asks etcd, or this node at its ``address``, and the others where it does not answer."""
+    """Return a resolver for etcd, or for the key space on this node (``address``) with the peers as fallbacks."""
     settings, security = config.directory, config.security
     etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
     if settings.kind == "raft":
@@ -169,13 +173,13 @@ def _new_resolver(config: NodeConfig, address: str) -> EtcdNodeResolver:
 
 
 def new_transport(config: NodeConfig) -> GrpcRaftTransport:
-    """Return what brings the messages of Raft to the peers."""
+    """Return the Raft transport to the peers."""
     silence = min(_SILENCE, config.transport.request_timeout)
     return GrpcRaftTransport(config.node_id, _addresses(config), request_timeout=silence, config=config.transport)
 
 
 def server_settings(config: NodeConfig) -> ServerSettings:
-    """Return the settings of the server: what they leave open is what the other nodes are set to."""
+    """Return the server settings. Unset values follow the transport settings that the other nodes use."""
     matching, given = ServerSettings.matching(config.transport), config.server
     keepalive = given.keepalive
     return replace(

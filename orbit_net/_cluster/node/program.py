@@ -1,4 +1,4 @@
-"""What ``orbit-net serve`` runs: a node, or the services of a module, until the process is told to stop."""
+"""The main loop of ``orbit-net serve``: run a node or a module's services until a signal arrives."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 
 def log_to_stderr(level: str = "info", form: str = "text") -> None:
-    """Have the whole process log to standard error, where containers and systemd take it from."""
+    """Send the process's logs to standard error, where container runtimes and systemd collect them."""
     handler = logging.StreamHandler(sys.stderr)
     if form == "json":
         from orbit_net.telemetry.logging import JsonFormatter  # noqa: PLC0415 - few want it
@@ -39,51 +39,51 @@ def log_to_stderr(level: str = "info", form: str = "text") -> None:
 
 
 async def serve_node(node: OrbitNode) -> None:
-    """Run a node until a signal, and tell systemd when it is ready and when it leaves."""
+    """Run a node until a signal arrives, and notify systemd when it is ready and when it stops."""
     async with node, anyio.create_task_group() as tasks:
-        tasks.start_soon(_tell, node)
+        tasks.start_soon(_notify_systemd, node)
         await node.run()
         tasks.cancel_scope.cancel()
 
 
-async def _tell(node: OrbitNode) -> None:
+async def _notify_systemd(node: OrbitNode) -> None:
     await node.wait_ready()
-    notify("READY=1", f"STATUS={node.node_id} serves on {node.address}")
+    notify("READY=1", f"STATUS={node.node_id} is serving on {node.address}")
     pause = watchdog_pause()
     while node.stage is Stage.SERVING:
         with anyio.move_on_after(inf if pause is None else pause):
             await node.wait_stage(Stage.LEAVING, Stage.GONE)
-        # An event loop that hangs says nothing, and neither does a node that only a new start can help.
+        # A blocked event loop sends no watchdog ping, and neither does a node that needs a restart.
         if pause is not None and node.health.get(LIVENESS) is ServingStatus.SERVING:
             notify("WATCHDOG=1")
-    notify("STOPPING=1", f"STATUS={node.node_id} leaves")
+    notify("STOPPING=1", f"STATUS={node.node_id} is shutting down")
 
 
-class _Begun:
-    """Hears that a server listens: a ``task_status``."""
+class _Listening:
+    """A ``task_status`` that announces that the server is listening."""
 
     def started(self, value: Any = None) -> None:
-        """Tell the log and systemd."""
+        """Log the addresses and notify systemd."""
         where = " and ".join(value)
-        _log.info("it serves on %s", where)
-        notify("READY=1", f"STATUS=it serves on {where}")
+        _log.info("serving on %s", where)
+        notify("READY=1", f"STATUS=serving on {where}")
 
 
 def _worker_server(place: str, form: str) -> AbstractAsyncContextManager[Server]:
-    """Return the server of a process that has inherited nothing."""
+    """Set up logging and create the server in a freshly spawned worker process."""
     log_to_stderr(form=form)
     return new_server(place)
 
 
 async def serve_module(place: str, address: str, *, workers: int = 1, form: str = "text") -> None:
-    """Serve what is at ``MODULE:OBJECT`` until a signal, with as many processes as there are ``workers``.
+    """Serve the application ``MODULE:OBJECT`` in ``workers`` processes until a signal arrives.
 
-    ``form`` is that of their logs, as in :func:`log_to_stderr`.
+    ``form`` is the workers' log format, as in :func:`log_to_stderr`.
     """
     if workers > 1:
-        new_server(place)  # for what it raises: here it is told once
-        await serve_workers(partial(_worker_server, place, form), address, workers=workers, task_status=_Begun())
+        new_server(place)  # report an invalid application once, not in each worker
+        await serve_workers(partial(_worker_server, place, form), address, workers=workers, task_status=_Listening())
     else:
         async with new_server(place) as server:
-            await server.serve(address, task_status=_Begun())
+            await server.serve(address, task_status=_Listening())
     notify("STOPPING=1")

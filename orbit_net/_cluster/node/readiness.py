@@ -1,4 +1,4 @@
-"""Whether a node is ready, whether it is alive, and who is told."""
+"""A node's lifecycle stage, and its readiness and liveness as reported by the health services."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.node")
 
 LIVENESS: Final = "liveness"
-"""The service of the health checks that is SERVING unless only a new start can help."""
+"""The health service name that is SERVING unless the node needs a restart."""
 READINESS: Final = "readiness"
-"""The one that is SERVING while the node can do what it is there for."""
+"""The health service name that is SERVING while the node can handle requests."""
 
-_LOOK: Final = 1.0
-"""Seconds between two looks at what tells nobody: a lease that is lost, a log that has failed."""
+_POLL: Final = 1.0
+"""Seconds between polls for conditions that raise no event: a lost lease, a failed log."""
 
 _ELECTIONS: Final = 10
-"""Elections for which a leader may be missed: most need one, and a busy machine some more."""
+"""Election timeouts without a leader before the node is not ready. A busy machine may need several."""
 
 
 class Stage(Enum):
-    """Where a node is in its life."""
+    """The lifecycle stage of a node."""
 
     STARTING = "it starts"
     SERVING = "it serves"
@@ -47,52 +47,54 @@ class Stage(Enum):
 
 
 class LeaderWatch(RaftEventHandler):
-    """Sets ``news`` when Raft has another leader, or none."""
+    """Sets a signal whenever the Raft leader changes."""
 
-    def __init__(self, news: Signal) -> None:
-        self._news = news
+    def __init__(self, leader_changed: Signal) -> None:
+        self._leader_changed = leader_changed
 
     async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """Tell of it."""
-        self._news.set()
+        """Set the signal."""
+        self._leader_changed.set()
 
     async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """Tell of it."""
-        self._news.set()
+        """Set the signal."""
+        self._leader_changed.set()
 
 
 class Readiness:
-    """Keeps the health ``registry`` true, for the names above, the whole server, and each of ``services``.
+    """Updates the health ``registry`` for liveness, readiness, the whole server, and each of ``services``.
 
-    A node without a leader of Raft, or without its place in the directory, is alive and not ready: others do its work,
-    and it comes back by itself. One whose log has failed does not. An election is no reason yet: all nodes have it at
-    the same time, and clients that go by the health would have nobody left.
+    A node without a Raft leader or a directory entry is alive but not ready, and recovers by itself. A node whose log
+    has failed is not alive. A normal election does not affect readiness: it affects all nodes together, so
+    health-checking clients would have no backend left.
     """
 
-    def __init__(self, parts: NodeParts, registry: HealthRegistry, services: Iterable[str], news: Signal) -> None:
+    def __init__(
+        self, parts: NodeParts, registry: HealthRegistry, services: Iterable[str], leader_changed: Signal
+    ) -> None:
         self.stage = Stage.STARTING
         self.removed: str | None = None
         """The reason to report while the node is not a member of its Raft cluster."""
         self._parts = parts
         self._registry = registry
         self._names = (READINESS, OVERALL, "orbit", *services)
-        self._news = news
+        self._leader_changed = leader_changed
         self._changed = Signal()
         self._last: list[str] | None = None
-        self._patience = _ELECTIONS * parts.config.raft.election_timeout[1]
+        self._leader_timeout = _ELECTIONS * parts.config.raft.election_timeout[1]
         self._led_at = -inf
-        self.look()
+        self.update()
 
     def enter(self, stage: Stage) -> None:
-        """Be in another stage."""
+        """Change the stage."""
         self.stage = stage
-        self.look()
+        self.update()
 
-    def look(self) -> None:
-        """Tell the registry how it is, and wake those who wait."""
+    def update(self) -> None:
+        """Update the health registry and wake all waiters."""
         reasons = self.reasons()
         if bool(reasons) != bool(self._last) and self._last is not None:
-            self._tell(reasons)
+            self._log_change(reasons)
         self._last = reasons
         ready = ServingStatus.NOT_SERVING if reasons else ServingStatus.SERVING
         for name in self._names:
@@ -101,7 +103,7 @@ class Readiness:
         self._registry.set(LIVENESS, ServingStatus.SERVING if alive else ServingStatus.NOT_SERVING)
         self._changed.set()
 
-    def _tell(self, reasons: list[str]) -> None:
+    def _log_change(self, reasons: list[str]) -> None:
         node = self._parts.node_id
         extra = {"node": str(node)}
         if not reasons:
@@ -110,43 +112,43 @@ class Readiness:
             _log.warning("%s is not ready: %s", node, "; ".join(reasons), extra=extra)
 
     def reasons(self) -> list[str]:
-        """Return why the node is not ready, a reason each."""
+        """Return the reasons why the node is not ready."""
         if self.stage in (Stage.LEAVING, Stage.GONE):
-            return [self.stage.value]
+            return ["the node is shutting down"]
         raft, failure = self._parts.raft, self.failure()
         found = [str(failure)] if failure is not None else []
         if self.removed is not None:
             found.append(self.removed)
         elif raft is not None and self._is_leaderless(raft):
-            found.append("no leader of Raft is known")
+            found.append("Raft has no known leader")
         if trouble := self._parts.directory.trouble:
             found.append(trouble)
-        return found or ([self.stage.value] if self.stage is Stage.STARTING else [])
+        return found or (["the node is starting"] if self.stage is Stage.STARTING else [])
 
     def _is_leaderless(self, raft: RaftConsensus) -> bool:
         now = monotonic()
         if raft.get_leader() is not None:
             self._led_at = now
-        return now - self._led_at > self._patience
+        return now - self._led_at > self._leader_timeout
 
     def failure(self) -> OrbitError | None:
-        """Return what only a new start can help against."""
+        """Return the failure that only a restart can fix, if there is one."""
         transactions = self._parts.transactions
         return transactions.participants.failure or transactions.coordinator.failure or self._parts.homes.failure
 
     async def run(self) -> None:
-        """Look whenever there are news, and now and then."""
+        """Update the status periodically and whenever the leader changes."""
         while True:
-            self.look()
-            with anyio.move_on_after(_LOOK):
-                await self._news.wait()
+            self.update()
+            with anyio.move_on_after(_POLL):
+                await self._leader_changed.wait()
 
     async def wait_ready(self) -> None:
-        """Wait until there is no reason against it."""
+        """Wait until the node is ready."""
         while self.reasons():
             await self._changed.wait()
 
     async def wait_stage(self, *stages: Stage) -> None:
-        """Wait until the node is in one of some stages."""
+        """Wait until the node is in one of ``stages``."""
         while self.stage not in stages:
             await self._changed.wait()

@@ -1,4 +1,4 @@
-"""Runs a command anew whenever a file of the program changes: for development."""
+"""Restart a command whenever a source file changes (``orbit-net serve --reload``), for development."""
 
 from __future__ import annotations
 
@@ -14,33 +14,33 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
-_LOOK: Final = 0.3
-"""Seconds between two looks at the files."""
+_POLL: Final = 0.3
+"""Seconds between polls of the files."""
 _GRACE: Final = 5.0
-"""Seconds that a process has to end."""
+"""Seconds between SIGTERM and SIGKILL."""
 _SUFFIXES: Final = (".py", ".toml")
 
 
 def run_reloading(command: Sequence[str], folder: str, files: Collection[str] = ()) -> int:
-    """Run ``command`` until it ends by itself, or Ctrl-C; start it again when something below ``folder`` changes.
+    """Run ``command`` until it exits successfully or Ctrl-C, restarting it when a file below ``folder`` changes.
 
-    A command that has failed is left alone until then. Returns its exit status.
+    A command that fails is restarted at the next change. Returns the exit status.
     """
     before = changes(folder, files)
     process = subprocess.Popen(command)
     try:
         while True:
-            time.sleep(_LOOK)
+            time.sleep(_POLL)
             if process.poll() == 0:
                 return 0
             now = changes(folder, files)
             if now != before:
                 changed = sorted({name for name, _ in now ^ before})
-                _log.info("%s has changed: it starts anew", os.path.relpath(changed[0], folder))
+                _log.info("%s changed: restarting", os.path.relpath(changed[0], folder))
                 before = now
                 _end(process)
                 process = subprocess.Popen(command)
-    except KeyboardInterrupt:  # the process has heard of it as well
+    except KeyboardInterrupt:  # the child has received SIGINT too
         return process.wait()
     finally:
         _end(process)
@@ -57,12 +57,14 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 def changes(folder: str, files: Collection[str] = ()) -> frozenset[tuple[str, int]]:
-    """Return the files of a program and when each was written; environments and hidden folders are left out."""
+    """Return the source files with their modification times. Virtual environments and hidden directories are
+    skipped.
+    """
     found = set()
     for path in (*_sources(folder), *files):
         try:
             found.add((path, os.stat(path).st_mtime_ns))
-        except OSError:  # it has just been replaced
+        except OSError:  # it is being replaced
             continue
     return frozenset(found)
 

@@ -23,9 +23,11 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 _INTERVAL: Final = 0.5
 _REMOVED: Final = (
-    "it was removed from the cluster, and takes no actors: stop it, or add it with `orbit-net members add`"
+    "the node was removed from the cluster, and takes no actors: stop it, or add it with `orbit-net members add`"
 )
-_NOT_ADDED: Final = "it was removed from the cluster or not added yet, and takes no actors: see `orbit-net members add`"
+_NOT_ADDED: Final = (
+    "the node was removed from the cluster or not added yet, and takes no actors: see `orbit-net members add`"
+)
 
 
 async def watch_membership(parts: NodeParts, raft: RaftConsensus, readiness: Readiness) -> None:

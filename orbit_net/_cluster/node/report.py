@@ -1,4 +1,4 @@
-"""What a node tells of itself: made of what its parts know, and of the metrics of the process."""
+"""Builds a node's status report (``orbit-net status``) from its components and the process's metrics."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ _PHASES: Final = {
     Stage.GONE: NodePhase.DRAINING,
 }
 _SCHEME: Final = "dns:///"
-"""What metrics put before a host and a port (gRFC A66)."""
+"""The scheme that metric labels put before ``host:port`` (gRFC A66)."""
 _ROLES: Final = {"pre-candidate": "candidate"}
 
 
 def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, uptime: float) -> GetReportResponse:
-    """Return how a node is now."""
+    """Return the node's current status report."""
     counted = {instrument.name: readings for instrument, readings in parts.metrics.families()}
     return GetReportResponse(
         node_id=parts.node_id.key,
@@ -70,7 +70,7 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
 def _raft(raft: RaftConsensus) -> RaftReport | None:
     try:
         status = raft.status()
-    except ConfigurationError:  # it has not read its log yet
+    except ConfigurationError:  # Raft has not loaded its log yet
         return None
     own, membership = str(raft.node_id), status.membership
     role = "learner" if own in membership.learners else status.role.value
@@ -105,8 +105,8 @@ def _members(parts: NodeParts) -> list[MemberReport]:
 
 def _links(calls: Readings, links: LinkStates) -> list[LinkReport]:
     by_target: defaultdict[str, dict[str, list[Histogram]]] = defaultdict(lambda: defaultdict(list))
-    for (_, target, status), spread in calls:
-        by_target[target.removeprefix(_SCHEME)][status].append(_spread(spread))
+    for (_, target, status), histogram in calls:
+        by_target[target.removeprefix(_SCHEME)][status].append(_histogram(histogram))
     return [
         LinkReport(
             target=target,
@@ -114,7 +114,7 @@ def _links(calls: Readings, links: LinkStates) -> list[LinkReport]:
             breaker=links.breakers.get(target, ""),
             calls=sum(counts.values()),
             errors=sum(count for status, count in counts.items() if status != "OK"),
-            latency=_latency(spread for spreads in statuses.values() for spread in spreads),
+            latency=_latency(histogram for histograms in statuses.values() for histogram in histograms),
         )
         for target, statuses in sorted(by_target.items())
         for counts in [_counts(statuses)]
@@ -123,13 +123,13 @@ def _links(calls: Readings, links: LinkStates) -> list[LinkReport]:
 
 def _methods(calls: Readings) -> list[MethodReport]:
     by_method: defaultdict[str, dict[str, list[Histogram]]] = defaultdict(lambda: defaultdict(list))
-    for (method, status), spread in calls:
-        by_method[method][status].append(_spread(spread))
+    for (method, status), histogram in calls:
+        by_method[method][status].append(_histogram(histogram))
     return [
         MethodReport(
             method=method if method == OTHER else f"/{method}",
             calls=_counts(statuses),
-            latency=_latency(spread for spreads in statuses.values() for spread in spreads),
+            latency=_latency(histogram for histograms in statuses.values() for histogram in histograms),
         )
         for method, statuses in sorted(by_method.items())
     ]
@@ -139,9 +139,9 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     server = parts.actors.actors
     active = Counter(reference.addressable_type for reference in server.active)
     outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for (side, kind, _, outcome), spread in invocations:
+    for (side, kind, _, outcome), histogram in invocations:
         if side == "server":
-            outcomes[kind][outcome] += sum(_spread(spread).counts)
+            outcomes[kind][outcome] += sum(_histogram(histogram).counts)
     slow: defaultdict[str, list[str]] = defaultdict(list)
     for reference, method, seconds in server.slow_turns():
         slow[reference.addressable_type].append(f"{reference}.{method} has been running for {seconds:.0f} s")
@@ -153,11 +153,11 @@ def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
 
 def _transactions(parts: NodeParts, phases: Readings) -> TransactionReport:
     ended: Counter[str] = Counter()
-    for (role, phase, outcome), spread in phases:
+    for (role, phase, outcome), histogram in phases:
         if (role, phase) == ("coordinator", "end"):
-            ended[outcome] += sum(_spread(spread).counts)
+            ended[outcome] += sum(_histogram(histogram).counts)
     node = parts.transactions
-    doubts = [identity.created_at for identity in node.participants.doubtful]
+    doubts = [identity.created_at for identity in node.participants.in_doubt_transactions]
     return TransactionReport(
         coordinated=node.coordinator.under_way,
         committed=ended["committed"],
@@ -167,22 +167,24 @@ def _transactions(parts: NodeParts, phases: Readings) -> TransactionReport:
     )
 
 
-def _spread(reading: Any) -> Histogram:
-    """Return the histogram that a reading is, of an instrument that has some."""
+def _histogram(reading: Any) -> Histogram:
+    """Narrow the reading of a histogram instrument to its type."""
     found: Histogram = reading
     return found
 
 
 def _counts(statuses: Mapping[str, Iterable[Histogram]]) -> dict[str, int]:
-    return {status: sum(sum(spread.counts) for spread in spreads) for status, spreads in statuses.items()}
+    return {status: sum(sum(histogram.counts) for histogram in histograms) for status, histograms in statuses.items()}
 
 
-def _latency(spreads: Iterable[Histogram]) -> LatencyReport:
-    """Return several histograms of the same bounds as one."""
+def _latency(histograms: Iterable[Histogram]) -> LatencyReport:
+    """Merge histograms that have the same bucket bounds."""
     bounds: tuple[float, ...] = ()
     counts: list[int] = []
     total = 0.0
-    for spread in spreads:
-        bounds, total = spread.bounds, total + spread.total
-        counts = [sum(pair) for pair in zip(counts, spread.counts, strict=True)] if counts else list(spread.counts)
+    for histogram in histograms:
+        bounds, total = histogram.bounds, total + histogram.total
+        counts = (
+            [sum(pair) for pair in zip(counts, histogram.counts, strict=True)] if counts else list(histogram.counts)
+        )
     return LatencyReport(bounds=list(bounds), counts=counts, sum=total)

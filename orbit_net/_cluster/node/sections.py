@@ -1,4 +1,4 @@
-"""The sections of a node's configuration that are its own; the others are settings of the parts."""
+"""The node-level sections of the configuration. The other sections are the components' own settings classes."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
 
 
 MEMORY: Final = ":memory:"
-"""Instead of a folder: what a node promises is forgotten when it ends."""
+"""The ``node.data`` value that keeps all state in memory, so that it is lost when the node stops."""
 
-_NAME: Final = "text without round brackets"
+_NAME: Final = "text without parentheses"
 
 
 def key(kind: ValueKind, about: str, default: Any = MISSING, factory: Any = MISSING) -> Any:
-    """Return a field that a file may set: its kind, and what it is for."""
+    """Return a dataclass field for a configuration key with its value type and description."""
     options: dict[str, Any] = {"repr": not is_secret(kind), "metadata": {"kind": kind, "about": about}}
     if factory is not MISSING:
         return field(default_factory=factory, **options)
@@ -48,7 +48,7 @@ def key(kind: ValueKind, about: str, default: Any = MISSING, factory: Any = MISS
 
 
 class _Section:
-    """Settings whose fields are checked by their kinds."""
+    """Base class of settings whose fields are validated by their value types."""
 
     __slots__ = ()
 
@@ -69,69 +69,69 @@ class _Section:
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class NodeSettings(_Section):
-    """Who a node is, and where."""
+    """The ``[node]`` section: the node's name, addresses and data directory."""
 
-    name: str = key(Text(_NAME, NodeId), "its name, unique in the cluster")
+    name: str = key(Text(_NAME, NodeId), "the node's name, unique in the cluster")
     namespace: str = key(
-        Text("text without colons and round brackets", lambda text: NodeId("a", text)),
-        "what the names of a cluster belong to",
+        Text("text without colons or parentheses", lambda text: NodeId("a", text)),
+        "the namespace of the cluster's node names",
         "default",
     )
     listen: str | None = key(
         HostPort(listening=True),
-        "where it listens, port 0 for any; without it, its address among the peers, or else 127.0.0.1:50051",
+        "the listening address (port 0: any free port); default: the node's address in `peers`, else 127.0.0.1:50051",
         None,
     )
     advertise: str | None = key(
-        HostPort(), "where others reach it; without it, its address among the peers, or else where it listens", None
+        HostPort(),
+        "the address that other nodes connect to; default: the node's address in `peers`, else the listening address",
+        None,
     )
     data: str | None = key(
         FilePath(f"the path of a folder, or '{MEMORY}'"),
-        f"the folder of what must survive a crash; `{MEMORY}` is for trials",
+        f"the data directory; `{MEMORY}` keeps nothing on disk and is for tests only",
         None,
     )
     joins: bool = key(
         Flag(),
-        "wait to be added to the members of a Raft cluster that is there already, instead of founding one",
+        "wait to be added to an existing Raft cluster instead of founding one",
         default=False,
     )
     replace_damaged: bool = key(
         Flag(),
-        "put a damaged log of Raft aside, once, and get everything from the others",
+        "move a damaged Raft log aside, once, and catch up from the other nodes",
         default=False,
     )
-    raft: bool = key(
-        Flag(), "take part in Raft with the peers, also where the directory does not need it", default=False
-    )
-    tags: Mapping[str, str] = key(Table(Text()), "labels, by which calls are balanced and actors placed", factory=dict)
+    raft: bool = key(Flag(), "run Raft with the peers even if the directory does not need it", default=False)
+    tags: Mapping[str, str] = key(Table(Text()), "labels used for load balancing and actor placement", factory=dict)
 
 
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class DirectorySettings(_Section):
-    """Who knows where the nodes and their actors are."""
+    """The ``[directory]`` section: the service that records the cluster's nodes and the location of each actor."""
 
     kind: Literal["static", "raft", "etcd"] = key(
         Choice(("static", "raft", "etcd")),
-        "the list of the peers (`static`), a key space that they replicate (`raft`), or a cluster of etcd (`etcd`)",
+        "the peer list (`static`), the peers' replicated key space (`raft`), or an external etcd cluster (`etcd`)",
         "static",
     )
-    endpoints: tuple[str, ...] = key(Listing(HostPort()), "the members of etcd", ())
-    user: str | None = key(Text(), "who this node is to etcd", None)
-    password: str | None = key(Secret(), "the password of that user", None)
-    ca: str | None = key(FilePath(), "a PEM file with the authorities of etcd's certificates", None)
-    certificate: str | None = key(FilePath(), "a PEM file with the certificate that etcd is shown", None)
-    private_key: str | None = key(FilePath(), "the PEM file of its key", None)
+    endpoints: tuple[str, ...] = key(Listing(HostPort()), "the addresses of the etcd members", ())
+    user: str | None = key(Text(), "the etcd user name", None)
+    password: str | None = key(Secret(), "the etcd password", None)
+    ca: str | None = key(FilePath(), "PEM file with the CA certificates that verify etcd", None)
+    certificate: str | None = key(FilePath(), "PEM file with the client certificate for etcd", None)
+    private_key: str | None = key(FilePath(), "PEM file with the private key of that certificate", None)
     prefix: str = key(
         Text("text that begins, and does not end, with '/'", lambda text: EtcdSettings(prefix=text)),
-        "what the keys of the directory begin with",
+        "the prefix of the directory's keys",
         "/orbit",
     )
-    lease: int = key(WholeSeconds(2), "seconds after which a silent node is taken for dead", 10)
+    lease: int = key(WholeSeconds(2), "lease TTL: seconds after which an unresponsive node is considered dead", 10)
 
     @property
     def tls(self) -> TlsConfig | None:
-        """The certificates for etcd; None without any."""
+        """The TLS configuration for etcd, or None if no certificate is set."""
         if self.ca is None and self.certificate is None:
             return None
         return TlsConfig(certificate=self.certificate, private_key=self.private_key, ca=self.ca)
@@ -140,31 +140,31 @@ class DirectorySettings(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class SecuritySettings(_Section):
-    """Who may speak for a node, as far as a file can say it."""
+    """The ``[security]`` section: TLS, and how cluster nodes authenticate each other."""
 
-    certificate: str | None = key(
-        FilePath(), "a PEM file with the certificate of the node, and its intermediates", None
-    )
-    private_key: str | None = key(FilePath(), "the PEM file of its key; files that change are read again", None)
+    certificate: str | None = key(FilePath(), "PEM file with the node's certificate chain", None)
+    private_key: str | None = key(FilePath(), "PEM file with the private key; changed files are reloaded", None)
     password: str | None = key(Secret(), "the password of an encrypted key", None)
-    ca: str | None = key(FilePath(), "a PEM file with the authorities of the cluster", None)
+    ca: str | None = key(FilePath(), "PEM file with the cluster's CA certificates", None)
     client_verification: Literal["none", "optional", "required"] = key(
-        Choice(("none", "optional", "required")), "whether clients have to show a certificate", "none"
+        Choice(("none", "optional", "required")), "whether clients must present a certificate", "none"
     )
-    minimum_version: Literal["1.2", "1.3"] = key(Choice(("1.2", "1.3")), "the least version of TLS", "1.2")
+    minimum_version: Literal["1.2", "1.3"] = key(Choice(("1.2", "1.3")), "the minimum TLS version", "1.2")
     secrets: tuple[str, ...] = key(
         Listing(Secret("text of at least 16 bytes", ClusterSecret)),
-        "what the nodes know and nobody else: the first is shown, each is accepted",
+        "shared cluster secrets: the first is used, all are accepted",
         (),
     )
     trusted: tuple[str, ...] = key(
-        Listing(Text("a network, as '10.1.0.0/16'", lambda text: ClusterSecurity(trusted=[text]))),
-        "networks whose hosts are believed without a proof",
+        Listing(Text("a network such as '10.1.0.0/16'", lambda text: ClusterSecurity(trusted=[text]))),
+        "networks whose hosts are trusted without authentication",
         (),
     )
 
     def cluster_security(self) -> ClusterSecurity | None:
-        """Return what the parts of a node take; None where nothing is set. Raises :class:`ConfigurationError`."""
+        """Return the equivalent :class:`ClusterSecurity`, or None if nothing is set. Raises
+        :class:`ConfigurationError`.
+        """
         if self == SecuritySettings():
             return None
         tls = None
@@ -184,27 +184,31 @@ class SecuritySettings(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class TelemetrySettings(_Section):
-    """What operators see."""
+    """The ``[telemetry]`` section: metrics, logging, reflection and channelz."""
 
     metrics: str | None = key(
-        HostPort(listening=True), "where Prometheus finds `/metrics`; needs the extra `prometheus`", None
+        HostPort(listening=True),
+        "the address of the Prometheus `/metrics` endpoint; needs the extra `prometheus`",
+        None,
     )
     log_level: Literal["debug", "info", "warning", "error"] = key(
-        Choice(("debug", "info", "warning", "error")), "what `orbit-net serve` logs", "info"
+        Choice(("debug", "info", "warning", "error")), "the log level of `orbit-net serve`", "info"
     )
-    log_format: Literal["text", "json"] = key(Choice(("text", "json")), "how it does", "text")
-    reflection: bool = key(Flag(), "tell clients which services there are, and their messages", default=True)
-    channelz: bool = key(Flag(), "tell clients what connections there are", default=True)
+    log_format: Literal["text", "json"] = key(Choice(("text", "json")), "the log format of `orbit-net serve`", "text")
+    reflection: bool = key(Flag(), "serve gRPC server reflection", default=True)
+    channelz: bool = key(Flag(), "serve gRPC channelz", default=True)
 
 
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class DrainLimits(_Section):
-    """How long each step may take when a node leaves, in seconds."""
+    """The ``[drain]`` section: the timeout of each step of a graceful shutdown, in seconds."""
 
     notice: float = key(
-        Span(zero=True), "how long it serves on after it has said NOT_SERVING, for balancers that ask now and then", 0.0
+        Span(zero=True),
+        "how long the node keeps serving after it reports NOT_SERVING, for load balancers that poll",
+        0.0,
     )
-    leadership: float = key(Span(), "for another leader of Raft", 5.0)
-    actors: float = key(Span(), "for the actors to finish and to go to other nodes", 30.0)
-    calls: float = key(Span(), "for the calls that are open", 30.0)
+    leadership: float = key(Span(), "timeout for transferring Raft leadership", 5.0)
+    actors: float = key(Span(), "timeout for actors to finish and move to other nodes", 30.0)
+    calls: float = key(Span(), "timeout for open calls to finish", 30.0)

@@ -1,4 +1,4 @@
-"""The way of a node out of its cluster: step by step, each with a limit and a line in the log."""
+"""The graceful shutdown of a node: a sequence of steps, each with a timeout and a log line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.node")
 
 _PAUSE: Final = 0.05
-"""Seconds until leadership is offered again: about a heartbeat."""
+"""Seconds between attempts to transfer leadership: about one heartbeat."""
 _POLL: Final = 0.2
 """Seconds between two requests for the status of peers that are shutting down."""
 _SIGNAL_SKEW: Final = 1.0
@@ -35,12 +35,12 @@ _LAST_CALLS: Final = 0.1
 
 
 class Shutdown:
-    """Has a node leave with nothing lost, in the order of Orbit's documentation.
+    """Shuts a node down without losing calls or state, in the order that Orbit-RS documents.
 
-    First it is not ready any more, so that nobody new comes. Leadership of Raft and actors go to other nodes, which
-    needs the server and the directory. The node then stays up for peers that are shutting down too, because their
-    ``on_deactivate`` may need its Raft vote or its participants. Then open calls end, and only then is anything closed.
-    A step that takes longer than its limit, or fails, is left at that.
+    First the node reports NOT_SERVING, so that no new clients arrive. Raft leadership and actors then move to other
+    nodes, which needs the server and the directory. The node stays up for peers that are shutting down too, because
+    their ``on_deactivate`` may need its Raft vote or its participants. Finally the open calls finish. A step that fails
+    or times out is logged and skipped.
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
@@ -50,10 +50,10 @@ class Shutdown:
         self._scope: anyio.CancelScope | None = None
 
     async def run(self) -> None:
-        """Leave; returns when no call is open."""
+        """Run all steps. Returns when no call is open."""
         limits = self._parts.config.drain
         self._readiness.enter(Stage.LEAVING)
-        _log.info("%s leaves: it says NOT_SERVING", self._parts.node_id)
+        _log.info("%s is shutting down: reporting NOT_SERVING", self._parts.node_id)
         try:
             with anyio.CancelScope() as self._scope:
                 if limits.notice:
@@ -75,7 +75,7 @@ class Shutdown:
             self._readiness.enter(Stage.GONE)
 
     def abort(self) -> None:
-        """End it at once, with the calls that are open. Does not wait."""
+        """Abandon the remaining steps and cancel the open calls. Does not wait."""
         if self._scope is not None:
             self._scope.cancel()
         self._server.close()
@@ -84,15 +84,23 @@ class Shutdown:
         """Run one step; return whether it finished."""
         node, began = self._parts.node_id, anyio.current_time()
         extra = {"node": str(node), "step": name}
-        reason = f"took longer than {limit:g} s"
+        reason = f"timed out after {limit:g} s"
         try:
             with anyio.move_on_after(limit):
                 await action()
-                _log.info("%s leaves: %s done in %.2f s", node, name, anyio.current_time() - began, extra=extra)
+                _log.info(
+                    "%s is shutting down: step '%s' finished in %.2f s",
+                    node,
+                    name,
+                    anyio.current_time() - began,
+                    extra=extra,
+                )
                 return True
         except OrbitError as error:
             reason = f"failed: {error}"
-        _log.warning("%s leaves: %s %s; it goes on without", node, name, reason, extra=extra)
+        _log.warning(
+            "%s is shutting down: step '%s' %s; continuing with the next step", node, name, reason, extra=extra
+        )
         return False
 
     async def _evict(self, grace: float) -> None:
@@ -126,7 +134,9 @@ class Shutdown:
             for successor in successors:
                 try:
                     await raft.transfer_leadership(successor)
-                    _log.info("%s leaves: %s leads now", self._parts.node_id, successor)
+                    _log.info(
+                        "%s is shutting down: Raft leadership was transferred to %s", self._parts.node_id, successor
+                    )
                     break
                 except ProposalDropped as error:
                     _log.debug("%s", error)
@@ -134,7 +144,7 @@ class Shutdown:
 
 
 def _successors(raft: RaftConsensus) -> list[NodeId]:
-    """Return the voters that could lead instead, whoever has most of the log first."""
+    """Return the other voters, the most up-to-date first."""
     matches = raft.status().matches
     others = [node for node in raft.get_cluster_nodes() if node != raft.node_id]
     return sorted(others, key=lambda node: matches.get(str(node), 0), reverse=True)

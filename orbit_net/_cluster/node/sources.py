@@ -1,4 +1,4 @@
-"""What the sources of a configuration say: a program, a file and the environment; the stronger one counts."""
+"""Reads and merges a node's configuration from code, a TOML file and the environment, in that order of precedence."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.validation import shown
-from orbit_net._cluster.node.config_errors import ConfigurationMistake, ConfigurationMistakes
+from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
 from orbit_net._cluster.node.kinds import Count, Factor, FilePath, InvalidVariable, Span, WrongValue
 from orbit_net._cluster.node.toml_places import lines_of
@@ -29,7 +29,7 @@ DEFAULT: Final = "default"
 
 _VARIABLES: Final = {key.variable: key for key in KEYS.values()}
 _OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
-"""Kubernetes tells each pod of each service, also of one that is called ``orbit-net``: ORBIT_NET_SERVICE_HOST …"""
+"""The service discovery variables that Kubernetes sets for a service named ``orbit-net``, which are ignored."""
 _POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
 _PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
 """Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
@@ -39,7 +39,7 @@ _MAX_UNKNOWN: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The value of a key, where it comes from, and who says something else that does not count."""
+    """The effective value of a key, its source location, and the locations of the values that it overrides."""
 
     value: Any
     place: str = DEFAULT
@@ -48,92 +48,96 @@ class Setting:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What all sources say together: the setting of each key, and what is wrong with them."""
+    """The merged configuration: the effective setting of each key, and all errors found."""
 
     keys: Mapping[str, Setting]
-    mistakes: tuple[ConfigurationMistake, ...]
+    mistakes: tuple[ConfigIssue, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class _Word:
-    """What one source says of one key, and the places of the names in a table, as ``.b``."""
+class _Assignment:
+    """One source's value for one key. ``inner`` has the source locations of a table's entries, keyed as ``.b``."""
 
     key: str
     value: Any
     place: str
     inner: Mapping[str, str] = field(default_factory=dict)
 
-    def mistake(self, text: str, item: str = "") -> ConfigurationMistake:
-        """Return a mistake of this source."""
+    def mistake(self, text: str, item: str = "") -> ConfigIssue:
+        """Return an error at this value's source location."""
         place = self.inner.get(item, self.place)
-        return ConfigurationMistake(self.key, text, "" if place == PROGRAM else place)
+        return ConfigIssue(self.key, text, "" if place == PROGRAM else place)
 
 
 def read_settings(
     file: str | os.PathLike[str] | None, environment: Mapping[str, str], given: Mapping[str, Any]
 ) -> Settings:
-    """Return what holds: what a program has ``given`` before the file, and that before the environment.
+    """Merge the sources: ``given`` overrides the file, and the file overrides the environment.
 
-    Raises :class:`ConfigurationMistakes` for a file that cannot be read, or is no TOML.
+    Raises :class:`ConfigValidationError` if the file cannot be read or is not valid TOML.
     """
     of_file = () if file is None else _of_file(Path(os.path.expanduser(os.fspath(file).rstrip("\r\n"))))
-    words = [*_of_program(given), *of_file, *_of_environment(environment)]
+    assignments = [*_of_program(given), *of_file, *_of_environment(environment)]
     found: dict[str, Setting] = {}
     mistakes = []
-    unknown = [word for word in words if word.key not in KEYS and word.key not in SECTIONS]
+    unknown = [
+        assignment for assignment in assignments if assignment.key not in KEYS and assignment.key not in SECTIONS
+    ]
     if omitted := unknown[_MAX_UNKNOWN:]:
-        words = [word for word in words if word.key in KEYS or word.key in SECTIONS] + unknown[:_MAX_UNKNOWN]
+        assignments = [
+            assignment for assignment in assignments if assignment.key in KEYS or assignment.key in SECTIONS
+        ] + unknown[:_MAX_UNKNOWN]
         mistakes.append(omitted[0].mistake(f"and {len(omitted):,} more unknown keys"))
-    for word in words:
+    for assignment in assignments:
         try:
-            value = _checked(word)
+            value = _checked(assignment)
         except _Wrong as wrong:
             mistakes.append(wrong.mistake)
             continue
-        before = found.get(word.key)
+        before = found.get(assignment.key)
         if before is None:
-            found[word.key] = Setting(value, word.place)
+            found[assignment.key] = Setting(value, assignment.place)
         else:
-            found[word.key] = Setting(before.value, before.place, (*before.overruled, word.place))
+            found[assignment.key] = Setting(before.value, before.place, (*before.overruled, assignment.place))
     wrong_keys = {mistake.key for mistake in mistakes}
     if REQUIRED not in found and REQUIRED not in wrong_keys:
         variable = KEYS[REQUIRED].variable
-        mistakes.append(ConfigurationMistake(REQUIRED, f"{REQUIRED} is missing: say it in the file, or by ${variable}"))
+        mistakes.append(ConfigIssue(REQUIRED, f"{REQUIRED} is missing: set it in the file or with ${variable}"))
     settings = {name: found.get(name) or Setting(key.default) for name, key in KEYS.items()}
     return Settings(settings, tuple(mistakes))
 
 
 class _Wrong(Exception):
-    def __init__(self, mistake: ConfigurationMistake) -> None:
+    def __init__(self, mistake: ConfigIssue) -> None:
         super().__init__(mistake)
         self.mistake = mistake
 
 
-def _checked(word: _Word) -> Any:
-    """Return the value as the settings have it."""
-    key = KEYS.get(word.key)
+def _checked(assignment: _Assignment) -> Any:
+    """Validate and normalise one value."""
+    key = KEYS.get(assignment.key)
     if key is None:
-        raise _Wrong(word.mistake(_unknown(word)))
-    if isinstance(word.value, InvalidVariable):
-        raise _Wrong(word.mistake(f"{word.key} {word.value}"))
+        raise _Wrong(assignment.mistake(_unknown(assignment)))
+    if isinstance(assignment.value, InvalidVariable):
+        raise _Wrong(assignment.mistake(f"{assignment.key} {assignment.value}"))
     try:
-        return key.kind.read(word.value)
+        return key.kind.read(assignment.value)
     except WrongValue as error:
         value = "***" if key.secret else shown(error.value, 100)
-        text = f"{word.key}{error.item} is {value}; it must be {error.allowed}"
-        raise _Wrong(word.mistake(text, error.item)) from None
+        text = f"{assignment.key}{error.item} is {value}; it must be {error.allowed}"
+        raise _Wrong(assignment.mistake(text, error.item)) from None
 
 
-def _unknown(word: _Word) -> str:
-    if word.key in SECTIONS:
-        return f"{word.key} is {shown(word.value, 100)}; it must be a table, [{word.key}]"
-    key = word.key if len(word.key) <= 100 else f"{word.key[:100]}…"
-    like = max(_VARIABLES, key=lambda name: _likeness(name, key)) if word.place.startswith("$") else nearest(key)
+def _unknown(assignment: _Assignment) -> str:
+    if assignment.key in SECTIONS:
+        return f"{assignment.key} is {shown(assignment.value, 100)}; it must be a table, [{assignment.key}]"
+    key = assignment.key if len(assignment.key) <= 100 else f"{assignment.key[:100]}…"
+    like = max(_VARIABLES, key=lambda name: _likeness(name, key)) if assignment.place.startswith("$") else nearest(key)
     return f"{key} is not known; the nearest is {like}"
 
 
 def _likeness(one: str, other: str) -> float:
-    from difflib import SequenceMatcher  # noqa: PLC0415 - for mistakes alone
+    from difflib import SequenceMatcher  # noqa: PLC0415 - needed only for errors
 
     return SequenceMatcher(None, one, other).ratio()
 
@@ -141,12 +145,12 @@ def _likeness(one: str, other: str) -> float:
 # --- the sources -------------------------------------------------------------------------------------
 
 
-def _of_program(given: Mapping[str, Any]) -> Iterator[_Word]:
+def _of_program(given: Mapping[str, Any]) -> Iterator[_Assignment]:
     for path, value in _values(given):
-        yield _Word(".".join(path), value, PROGRAM)
+        yield _Assignment(".".join(path), value, PROGRAM)
 
 
-def _of_environment(environment: Mapping[str, str]) -> Iterator[_Word]:
+def _of_environment(environment: Mapping[str, str]) -> Iterator[_Assignment]:
     for variable, text in sorted(environment.items()):
         key = _VARIABLES.get(variable)
         if key is not None:
@@ -154,12 +158,12 @@ def _of_environment(environment: Mapping[str, str]) -> Iterator[_Word]:
                 value = key.kind.parse(text)
             except InvalidVariable as error:
                 value = error
-            yield _Word(key.name, value, f"${variable}")
+            yield _Assignment(key.name, value, f"${variable}")
         elif variable.startswith(PREFIX) and variable != FILE_VARIABLE and not _OF_KUBERNETES.search(variable):
-            yield _Word(variable, text, f"${variable}")
+            yield _Assignment(variable, text, f"${variable}")
 
 
-def _of_file(file: Path) -> Iterator[_Word]:
+def _of_file(file: Path) -> Iterator[_Assignment]:
     text = _text(file)
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     try:
@@ -183,7 +187,7 @@ def _of_file(file: Path) -> Iterator[_Word]:
             value = kind.parse(value)  # templates quote numbers
         names = value if isinstance(value, Mapping) else ()
         inner = {f".{one}": f"{file}:{lines.get((*path, one), 1)}" for one in names}
-        yield _Word(name, value, f"{file}:{lines.get(path, 1)}", inner)
+        yield _Assignment(name, value, f"{file}:{lines.get(path, 1)}", inner)
 
 
 def _text(file: Path) -> str:
@@ -194,15 +198,15 @@ def _text(file: Path) -> str:
     except OSError as error:
         raise _unreadable(str(file), f"the file cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise _unreadable(str(file), "the file is not in UTF-8, as TOML has to be") from None
+        raise _unreadable(str(file), "the file is not valid UTF-8, which TOML requires") from None
 
 
-def _unreadable(place: str, text: str) -> ConfigurationMistakes:
-    return ConfigurationMistakes([ConfigurationMistake("", text, place)])
+def _unreadable(place: str, text: str) -> ConfigValidationError:
+    return ConfigValidationError([ConfigIssue("", text, place)])
 
 
 def _values(content: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """Yield the path and the value of each key; what stands in an unknown section is not looked at."""
+    """Yield the path and value of each key. An unknown section is yielded as one key."""
     for section, inner in content.items():
         if section in SECTIONS and section != PEERS and isinstance(inner, Mapping):
             for name, value in inner.items():

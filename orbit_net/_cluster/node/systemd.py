@@ -1,4 +1,4 @@
-"""What a service tells systemd, or whoever else has set ``$NOTIFY_SOCKET``: sd_notify(3), without its library."""
+"""Readiness and watchdog notifications to systemd through ``$NOTIFY_SOCKET``, as in sd_notify(3)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 
 def notify(*lines: str) -> None:
-    """Send lines such as ``READY=1``, ``STOPPING=1`` and ``STATUS=…``; no effect where nobody has asked for them.
+    """Send lines such as ``READY=1``, ``STOPPING=1`` and ``STATUS=…``. Does nothing without ``$NOTIFY_SOCKET``.
 
-    Does not block, and does not raise: a service that cannot tell serves all the same.
+    Never blocks or raises: a failed notification must not stop the service.
     """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address or not hasattr(socket, "AF_UNIX"):
@@ -25,13 +25,13 @@ def notify(*lines: str) -> None:
             line.setblocking(False)
             line.sendto("\n".join(lines).encode(), address)
     except OSError as error:
-        _log.warning("%s could not be told %s: %s", os.environ["NOTIFY_SOCKET"], lines[0], error)
+        _log.warning("failed to notify systemd at %s of %s: %s", os.environ["NOTIFY_SOCKET"], lines[0], error)
 
 
 def watchdog_pause() -> float | None:
-    """Return the seconds between two ``WATCHDOG=1``: half of what systemd waits for them (sd_watchdog_enabled(3)).
+    """Return the seconds between ``WATCHDOG=1`` pings, half of the watchdog timeout (sd_watchdog_enabled(3)).
 
-    None where it does not wait for this process.
+    Returns None if the watchdog is not enabled for this process.
     """
     microseconds, process = os.environ.get("WATCHDOG_USEC", ""), os.environ.get("WATCHDOG_PID", "")
     if not microseconds.isdecimal() or not int(microseconds) or process not in ("", str(os.getpid())):

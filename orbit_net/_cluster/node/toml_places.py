@@ -1,4 +1,4 @@
-"""Where the keys of a TOML file stand, which tomllib does not tell."""
+"""Finds the line number of each key in a TOML file, which tomllib does not report."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ _CLOSERS: Final = ("]", "}", '"""', "'''")
 
 
 def lines_of(text: str) -> dict[tuple[str, ...], int]:
-    """Return the line of each table and key of a valid file, by its path.
+    """Return the line number of each table and key of a valid TOML file, by path.
 
-    A statement of TOML ends with its line, unless something in it is open, and makes sense by itself. So it has ended
-    when tomllib can read it.
+    A TOML statement ends at a line end unless a bracket or string is open, and can be parsed alone. So lines are
+    collected until tomllib accepts them.
     """
     found: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ def lines_of(text: str) -> dict[tuple[str, ...], int]:
 
 
 def _paths(value: Any, depth: int = _DEPTH) -> Iterator[tuple[str, ...]]:
-    """Yield the path of each value, those of tables before what they have."""
+    """Yield the path of each value, each table before its entries."""
     if depth and isinstance(value, dict):
         for name, inner in value.items():
             yield (name,)

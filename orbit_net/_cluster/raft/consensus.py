@@ -281,13 +281,15 @@ class RaftConsensus(Openable):
         return self._started().core.promises.logless
 
     @property
-    def newcomers(self) -> frozenset[str]:
+    def catching_up(self) -> frozenset[str]:
         """Names of the members that started with an empty log and do not count towards a quorum until they catch up.
 
         A leader knows all of them; any other node reports only itself.
         """
         core = self._started().core
         return core.promises.newcomers | ({core.id} if core.newcomer else set())
+
+    newcomers = catching_up
 
     async def wait_leader(self, timeout: Timeout = None) -> NodeId:
         """Wait until a leader is known and return it.

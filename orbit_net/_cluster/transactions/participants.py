@@ -362,9 +362,11 @@ class DurableParticipants(Openable):
             raise InvocationFailed(f"{self.node_id} cannot commit {order.transaction_id}: its log is not verified")
 
     @property
-    def doubtful(self) -> list[TransactionId]:
+    def in_doubt_transactions(self) -> list[TransactionId]:
         """The IDs of the transactions that wait for their coordinator's decision."""
         return self._core.doubtful
+
+    doubtful = in_doubt_transactions
 
     async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
         """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.observe.transactions import TransactionPhase
-from orbit_net._cluster.transactions.core.history import Standing
+from orbit_net._cluster.transactions.core.history import ParticipantState
 from orbit_net._cluster.transactions.core.messages import Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.model import context_of
@@ -56,11 +56,11 @@ def emit_step(core: ParticipantCore, message: TransactionMessage, phase: str | N
     standing = core.standing(message.participant, message.transaction_id)
     if isinstance(message, Vote):
         # A yes vote waits for the disk and an abort does not, so the abort may have been emitted already.
-        if message.vote.kind is VoteKind.YES and standing is Standing.ABORTED:
+        if message.vote.kind is VoteKind.YES and standing is ParticipantState.ABORTED:
             return
         phase, outcome = "vote", message.vote.kind.name.lower()
     else:
-        phase = phase or ("commit" if standing is Standing.COMMITTED else "abort")
+        phase = phase or ("commit" if standing is ParticipantState.COMMITTED else "abort")
         outcome = "done" if message.success else "refused"
     emit_phase("participant", phase, message.transaction_id, core.node, (message.participant,), outcome)
 
@@ -74,7 +74,9 @@ def with_event(
     """Wrap ``take`` so that it emits the event for the actor's response, unless ``order`` is a duplicate."""
     # A repeated yes vote emitted after the commit would leave the in-doubt gauge too high for ever.
     standing = core.standing(as_text(actor), order.transaction_id)
-    new = standing is Standing.UNKNOWN or (standing is Standing.PREPARED and not isinstance(order, Prepare))
+    new = standing is ParticipantState.UNKNOWN or (
+        standing is ParticipantState.PREPARED and not isinstance(order, Prepare)
+    )
 
     def on_response(answer: TransactionMessage) -> None:
         if new or (isinstance(answer, Acknowledge) and not answer.success):

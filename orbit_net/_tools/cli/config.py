@@ -16,7 +16,7 @@ from orbit_net._cluster.node.sources import FILE_VARIABLE, Setting, Settings, re
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import Credentials
-from orbit_net.node import ConfigurationMistake, ConfigurationMistakes, NodeConfig
+from orbit_net.node import ConfigIssue, ConfigValidationError, NodeConfig
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -42,7 +42,7 @@ def check(file: File, *, json: Json = False) -> int:
     try:
         settings = read_settings(file, os.environ, {})
         _check_certificates(NodeConfig.of(replace(settings, mistakes=(*settings.mistakes, *_unreadable(settings)))))
-    except ConfigurationMistakes as error:
+    except ConfigValidationError as error:
         if not json:
             raise
         mistakes = [{"key": one.key, "place": one.place, "text": one.text} for one in error.mistakes]
@@ -52,7 +52,7 @@ def check(file: File, *, json: Json = False) -> int:
     return 0
 
 
-def _unreadable(settings: Settings) -> Iterator[ConfigurationMistake]:
+def _unreadable(settings: Settings) -> Iterator[ConfigIssue]:
     """Yield an error for each certificate or key file that cannot be opened."""
     for name, setting in settings.keys.items():
         # The data folder is created at the first start. PEM text is no path, and must not be printed.
@@ -61,20 +61,20 @@ def _unreadable(settings: Settings) -> Iterator[ConfigurationMistake]:
                 Path(setting.value).open("rb").close()
             except OSError as error:
                 text = f"{name}: cannot read {setting.value}: {error.strerror}"
-                yield ConfigurationMistake(name, text, setting.place)
+                yield ConfigIssue(name, text, setting.place)
 
 
 def _check_certificates(config: NodeConfig) -> None:
-    """Load certificates and keys as the node would. Raises :class:`ConfigurationMistakes`."""
+    """Load certificates and keys as the node would. Raises :class:`ConfigValidationError`."""
     mistakes = []
     for section in ("security", "directory"):
         try:
             if tls := getattr(getattr(config, section), "tls", None):
                 Credentials.for_client(tls)
         except ConfigurationError as error:
-            mistakes.append(ConfigurationMistake(section, f"{section}: {error}"))
+            mistakes.append(ConfigIssue(section, f"{section}: {error}"))
     if mistakes:
-        raise ConfigurationMistakes(mistakes)
+        raise ConfigValidationError(mistakes)
 
 
 @app.command()

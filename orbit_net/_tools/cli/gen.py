@@ -98,9 +98,9 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
-    from orbit_net.compiler import differences  # noqa: PLC0415
+    from orbit_net.compiler import changed_files  # noqa: PLC0415
 
-    changed = differences(files, options.out, prune=options.prune)
+    changed = changed_files(files, options.out, prune=options.prune)
     return _report(f"{options.out / name}: {_state(options.out / name, name in files)}" for name in changed)
 
 
@@ -111,14 +111,14 @@ def _state(path: Path, is_wanted: bool) -> str:
 
 
 def _write(files: Mapping[str, str], options: argparse.Namespace) -> int:
-    from orbit_net.compiler import leftovers, losses, write  # noqa: PLC0415
+    from orbit_net.compiler import files_losing_messages, stale_files, write  # noqa: PLC0415
 
-    lost = losses(files, options.out)
+    lost = files_losing_messages(files, options.out)
     for name in write(files, options.out, prune=options.prune):
         print(printable(str(options.out / name)))
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
-    for name in leftovers(files, options.out):
+    for name in stale_files(files, options.out):
         _report([f"{options.out / name}: no proto of this run gives it; --prune removes it"])
     return 0
 

@@ -139,7 +139,7 @@ async def test_a_chain_that_comes_back_is_refused_at_once(names, method):
     async with Placed(*names) as (nodes, keys):
         for first in nodes:
             for path in ([keys[0]], keys[1:] + keys[:1], keys[-1:] + keys[:1], keys[1:] + keys[1:2]):
-                with pytest.raises(InvocationFailed, match="waits for this call itself"):
+                with pytest.raises(InvocationFailed, match="is itself waiting for this call"):
                     await first.ref("Step", keys[0]).invoke(method, path)
             assert await first.ref("Step", keys[0]).invoke(method, keys[1:]) == "end"
 
@@ -152,7 +152,7 @@ async def test_on_activate_may_not_call_back(names):
         first, last = keys[0], keys[-1]
         Step.plans[last, "on_activate"] = first
         assert await nodes[0].ref("Step", first).invoke("walk", [last]) == "end"
-        assert Step.seen == [f"Step/{first} waits for this call itself; actors are not re-entrant"]
+        assert Step.seen == [f"Step/{first} is itself waiting for this call; actors are not re-entrant"]
         Step.plans[keys[1], "on_activate"] = last
         assert await nodes[0].ref("Step", keys[1]).invoke("touch") == "here"
         assert Step.seen[1:] == ["here"]
@@ -171,7 +171,7 @@ async def test_on_deactivate_may_invoke_who_called_last(names):
             node.actors.deactivate(node.ref("Step", last).reference)
             await until(lambda number=number: len(Step.seen) == number + 1)
         assert Step.seen[0] == "here"
-        assert "waits for this call itself" in Step.seen[1]
+        assert "is itself waiting for this call" in Step.seen[1]
 
 
 @anyio_only
@@ -251,7 +251,7 @@ def test_too_many_callers_are_refused(count):
     """A peer that names more than there may be is told so."""
     reference = AddressableReferenceConverter.to_proto(AddressableReference("T", NoKey()))
     message = InvocationRequestProto(reference=reference, method="m", callers=[reference] * count)
-    with pytest.raises(DecodeError, match="at most 64"):
+    with pytest.raises(DecodeError, match="limit is 64"):
         InvocationConverter.from_proto(message)
 
 
@@ -271,5 +271,5 @@ async def test_a_peer_that_names_the_actor_as_its_caller_is_refused():
         link = await caller._links.open(node.node_id)
         question = Invocation(reference, "read", "[]", callers=(reference,))
         answer = await link.ask(question, until=anyio.current_time() + 10)
-        assert "waits for this call itself" in answer.content.description
+        assert "is itself waiting for this call" in answer.content.description
         assert not node.actors.active

@@ -103,7 +103,7 @@ async def test_a_crash_is_logged_and_its_text_is_not_told(served, caplog):
     """Any other exception tells its type alone."""
     [answer] = await answers(served[1], invocation(1, "crash"))
     description = answer.content.invocation_response_error.description
-    assert description == "the invocation failed with RuntimeError; the log of its node says why"
+    assert description == "the invocation failed with RuntimeError; see the log of its node"
     assert "secret" in caplog.text
 
 

@@ -85,4 +85,4 @@ def test_nobody_is_remembered():
     node = Node(10)
     for client in map(str, range(100)):
         node.call(client).close()
-    assert repr(node.guests) == "<Guests: 0 actors of 0 clients>"
+    assert repr(node.guests) == "<ActivationQuota: 0 actors of 0 clients>"

@@ -66,8 +66,8 @@ async def test_a_lost_lease_is_told_once_with_what_to_do(shelf, caplog):
         assert not node.actors.active
         lost, refused = warnings(caplog)
         assert "n1 lost its lease: etcd request to " in lost
-        assert "see to the way to the directory" in lost
-        assert "Book/0 is not activated here: the node default:n1 has no lease" in refused
+        assert "check the connection to the directory" in lost
+        assert "cannot activate Book/0: the node default:n1 has no lease" in refused
 
 
 async def test_a_clock_that_was_set_is_told_once(shelf, caplog):
@@ -191,7 +191,7 @@ async def test_an_actor_given_to_another_life_of_a_node_is_not_run(shelf):
         key = host.directory._keys.actor(ref.reference)
         store.put(PutRequest(key=key, value=str(host.node_id).encode(), lease=other))
         assert await host.directory.claim(ref.reference) is None
-        with pytest.raises(OrbitTimeout, match="another life of default:n1"):
+        with pytest.raises(OrbitTimeout, match="default:n1, but not under"):
             await ref.invoke("write", "a")
         assert not shelf.lives
         store.revoke(other)
@@ -286,7 +286,7 @@ async def test_a_chain_that_comes_back_is_refused_at_once():
         Walker.node = members.nodes["n1"]
         for path in (["a", "b", "a"], ["a", "b", "c", "d", "e", "a"]):
             began = anyio.current_time()
-            with pytest.raises(InvocationFailed, match="waits for this call itself"):
+            with pytest.raises(InvocationFailed, match="is itself waiting for this call"):
                 await members.nodes["c1"].ref("Book", path[0]).invoke("walk", path[1:])
             assert anyio.current_time() - began < 5
         assert await members.nodes["c1"].ref("Book", "a").invoke("walk", ["b", "c", "d"]) == "end"
@@ -295,7 +295,7 @@ async def test_a_chain_that_comes_back_is_refused_at_once():
 
 async def test_outside_of_actors_there_is_no_current_invocation():
     """And the error says where there is one."""
-    with pytest.raises(ConfigurationError, match="for the methods of actors"):
+    with pytest.raises(ConfigurationError, match="current_invocation"):
         current_invocation()
 
 

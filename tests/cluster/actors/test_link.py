@@ -140,7 +140,7 @@ async def test_another_node_at_the_address_gets_nothing():
         async with link:
             invocation = Invocation(AddressableReference("Ledger", StringKey("a")), "add", "[1]")
             answer = await link.ask(invocation, until=anyio.current_time() + 5)
-        assert "is default:n1, not default:n9" in str(answer.error)
+        assert "default:n9 at n1:1, found default:n1" in str(answer.error)
         assert Ledger.log == {}
 
 

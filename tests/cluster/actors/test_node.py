@@ -62,7 +62,7 @@ async def test_each_kind_of_refusal_says_why(remote):
             ("add", (1, 2, 3), "the arguments do not fit"),
             ("_private", (), "there is no method"),
             ("fail", ("no money",), "no money"),
-            ("crash", (), "the invocation failed with RuntimeError; the log of its node says why"),
+            ("crash", (), "the invocation failed with RuntimeError; see the log of its node"),
             ("opaque", (), "cannot be written as JSON"),
         ]:
             with pytest.raises(InvocationFailed, match=reason) as caught:
@@ -120,7 +120,7 @@ async def test_two_nodes_that_name_each_other_do_not_pass_a_message_for_ever():
             node.directory.disowned = lambda reference, node_id, found=None: None
         link = await caller._links.open(first.node_id)
         answer = await link.ask(Invocation(reference, "add", "[1]"), until=anyio.current_time() + 10)
-        assert answer.content == Failure("Ledger/k0 was looked for 64 times and is nowhere".replace("k0", key))
+        assert answer.content == Failure("Ledger/k0 was not found after 64 deliveries".replace("k0", key))
         assert reference not in Ledger.log
 
 
@@ -132,7 +132,7 @@ async def test_a_lost_connection_repeats_only_what_is_idempotent():
         log = lambda: Ledger.log.get(ref.reference, [])  # noqa: E731
 
         async def lose():
-            with pytest.raises(ConnectionLost, match="may have been carried out"):
+            with pytest.raises(ConnectionLost, match="may have been executed"):
                 await ref.invoke("wait", "g")
 
         async with anyio.create_task_group() as tasks:
@@ -165,7 +165,7 @@ async def test_a_server_that_closes_its_connections_has_not_drained():
         ref = caller.ref("Ledger", "a")
 
         async def lose():
-            with pytest.raises(ConnectionLost, match="may have been carried out"):
+            with pytest.raises(ConnectionLost, match="may have been executed"):
                 await ref.invoke("wait", "g")
 
         async with anyio.create_task_group() as tasks:
@@ -182,7 +182,7 @@ async def test_a_peer_that_is_down_is_tried_until_the_time_is_up():
     """What was never sent is tried again: a value when the peer is back, OrbitTimeout when it is not."""
     async with cluster("n1", "c1") as ([_node, caller], wires):
         wires.down.add("n1:1")
-        with pytest.raises(OrbitTimeout, match="in time"):
+        with pytest.raises(OrbitTimeout, match="was not executed"):
             await caller.ref("Ledger", "a", timeout=0.1).invoke("add", 1)
         values = []
 
@@ -204,7 +204,7 @@ async def test_what_may_have_run_is_not_called_undone():
         ref = caller.ref("Ledger", "a", timeout=0.5, idempotent=["wait"])
 
         async def lose():
-            with pytest.raises(OrbitTimeout, match="has no answer, and may have been carried out"):
+            with pytest.raises(OrbitTimeout, match="timed out and may have been executed"):
                 await ref.invoke("wait", "g")
 
         async with anyio.create_task_group() as tasks:
@@ -337,7 +337,7 @@ async def test_an_invocation_too_large_for_a_message_is_refused_alone():
     """It does not end the stream with everything in it; nor does a value that is too large."""
     async with cluster("n1", "c1") as ([node, caller], _):
         ref = caller.ref("Ledger", "a")
-        with pytest.raises(ConfigurationError, match="more than"):
+        with pytest.raises(ConfigurationError, match="max_message"):
             await ref.invoke("add", 1, "x" * 4_100_000)
         Ledger.gates["x" * 4_100_000] = anyio.Event()
         assert await ref.invoke("add", 1, "\ud800") == 1

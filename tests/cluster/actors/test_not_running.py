@@ -84,7 +84,7 @@ async def test_what_is_under_way_when_a_node_is_left_ends(where):
                 await until(lambda: Ledger.log)
                 if where == "mailbox":
                     tasks.start_soon(call, node, "near", "read")
-                    await until(lambda: len(node._invoker._asked_here) == 2)
+                    await until(lambda: len(node._invoker._local_pending) == 2)
         with anyio.fail_after(HANG):
             await until(lambda: len(ends) == (2 if where == "mailbox" else 1))
         assert all(isinstance(error, ConnectionLost) or error.retryable for error in ends)

@@ -95,7 +95,7 @@ async def test_a_full_mailbox_says_so(near):
                 tasks.start_soon(ref.invoke, "add", 1)
             [activation] = nodes[0].actors._activations.values()
             await until(lambda: activation.size == 2)
-            with pytest.raises(Overloaded, match="2 invocations wait for Ledger/a"):
+            with pytest.raises(Overloaded, match="mailbox of Ledger/a is full"):
                 await node.ref("Ledger", "a", timeout=1.0).invoke("add", 1, "never")
             Ledger.gates["g"].set()
         assert await ref.invoke("add", 1) == 3

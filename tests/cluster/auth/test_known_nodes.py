@@ -118,7 +118,7 @@ async def test_a_web_shop_is_no_node(tmp_path):
             async with Link(NodeId("b"), NodeId("a"), address, security=secured[1], settings=PATIENT) as link:
                 question = Invocation(AddressableReference("Place-a", StringKey("x")), "where", "[]")
                 answer = await link.ask(question, until=anyio.current_time() + HANG)
-                assert "is not that of default:a" in str(answer.error)
+                assert "does not identify default:a" in str(answer.error)
         await visit(members)
 
 

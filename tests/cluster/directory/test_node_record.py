@@ -67,7 +67,7 @@ async def test_etcd_holds_what_is_no_node(caplog):
         async with EtcdNodeResolver(["etcd:1"], node=N1, connector=wires.connect) as resolver:
             assert [node.id for node in resolver.nodes] == [N1.id]
             assert len(warnings()) == len(HOSTILE) + 1
-            assert all("left out" in text and "\n" not in text for text in warnings())
+            assert all("ignoring etcd key" in text and "\n" not in text for text in warnings())
             await resolver._sync()
             assert len(warnings()) == len(HOSTILE) + 1
             assert await resolver.resolve_addressable(actor) == N1.id

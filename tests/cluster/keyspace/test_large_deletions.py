@@ -119,7 +119,7 @@ async def test_watches_get_every_event_of_a_large_revision(fragment):
 
 @pytest.mark.anyio
 async def test_deletion_that_would_return_too_many_keys_is_rejected(monkeypatch):
-    monkeypatch.setattr(key_value, "_LARGEST", COUNT - 1)
+    monkeypatch.setattr(key_value, "_MAX_KEYS", COUNT - 1)
     async with keyspace_cluster() as cluster:
         keyspace, kv = filled(cluster["a"].keyspace), KvStub(cluster["a"].channel)
         request = DeleteRangeRequest(**ALL, prev_kv=True)

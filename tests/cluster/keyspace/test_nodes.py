@@ -180,7 +180,7 @@ async def test_a_member_that_is_not_started():
 
 async def test_an_answer_is_not_endless(monkeypatch):
     """What would take the node's time from everybody else is refused, with what to do; a number is not."""
-    monkeypatch.setattr("orbit_net._cluster.keyspace.services.key_value._LARGEST", 3)
+    monkeypatch.setattr("orbit_net._cluster.keyspace.services.key_value._MAX_KEYS", 3)
     every = {"key": b"\0", "range_end": b"\0"}
     async with keyspace_cluster() as cluster:
         kv = KvStub(cluster["a"].channel)

@@ -30,7 +30,7 @@ KEY = st.binary(min_size=1, max_size=2)
 def test_sorted_keys(keys, gone, start, end):
     """They are a sorted set, however many blocks it takes."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(blocks, "_MOST", 3)
+        patch.setattr(blocks, "_BLOCK_SIZE", 3)
         ours, model = SortedKeys(), set()
         for key in keys:
             if key not in model:
@@ -203,7 +203,7 @@ def test_observers_hear_of_each_revision():
     for _ in keyspace.restore_pieces(iter([*Keyspace().snapshot_pieces()])):
         pass
     assert observer.heard == [(7, 60), (2, [b"a"]), (3, [b"c"]), (4, [b"a", b"c"]), 4]
-    assert repr(keyspace) == ("<Keyspace <Versions at 1, readable from 1>, <Leases, 0 of them, 0 with keys>>")
+    assert repr(keyspace) == "<Keyspace <MvccStore at 1, readable from 1>, <Leases: 0, 0 with keys>>"
     keyspace.unsubscribe(observer)
     carry_out(keyspace, PutRequest(key=b"a"))
     assert len(observer.heard) == 5

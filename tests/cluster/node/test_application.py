@@ -96,16 +96,16 @@ def test_a_node_that_is_made_already(config):
 @pytest.mark.parametrize(
     ("place", "text"),
     [
-        ("shop", "'shop' names no object; it must be MODULE:OBJECT"),
-        (":x", "':x' names no object"),
+        ("shop", "'shop': expected MODULE:OBJECT"),
+        (":x", "invalid application ':x'"),
         ("shop:lost", "shop has no 'lost'"),
         ("shop:Shelf.lost", "shop has no 'Shelf.lost'"),
-        ("shopp:x", "there is no module 'shopp' in "),
-        ("shop.inner:x", "there is no module 'shop.inner' in "),
-        ("shop:number", "5 is neither a service nor the class of an actor"),
-        ("shop:mixed", "Counter is an actor, and actors live on a node"),
+        ("shopp:x", "module 'shopp' was not found in "),
+        ("shop.inner:x", "module 'shop.inner' was not found in "),
+        ("shop:number", "5 is neither a service nor an actor class"),
+        ("shop:mixed", "Counter is an actor class"),
         ("shop:of_config", "of_config cannot be called: it needs the configuration of a node"),
-        ("shop:late", "late is an async function; it must be a plain one"),
+        ("shop:late", "late is an async function"),
     ],
 )
 def test_what_cannot_be_served(place, text):
@@ -117,7 +117,7 @@ def test_what_cannot_be_served(place, text):
 
 def test_more_parameters_than_there_are(config):
     """A function gets the configuration, and nothing else."""
-    with pytest.raises(ConfigurationError, match="of_two cannot be called: it needs more than the configuration"):
+    with pytest.raises(ConfigurationError, match="of_two cannot be called: it needs more arguments"):
         new_node(config, find_application("shop:of_two"))
 
 

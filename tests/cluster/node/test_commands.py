@@ -106,7 +106,7 @@ def test_tx(operated, capsys):
 
 
 def test_tx_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
-    monkeypatch.setattr("orbit_net._cluster.node.operator_service._MOST", 1)
+    monkeypatch.setattr("orbit_net._cluster.node.operator_service._MAX_TRANSACTIONS", 1)
     for number in (8, 9):
         identity = TransactionId(f"{number}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), number)
         operated.prepare(purse(f"bob-{number}"), identity)
@@ -319,7 +319,7 @@ def test_serve(arguments, tmp_path, notices):
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True) as process:
         ready, status = notices()
         assert ready == "READY=1"
-        assert "serves on 127.0.0.1:" in status
+        assert "serving on 127.0.0.1:" in status
         if "--json" in arguments:
             assert notices() == ["WATCHDOG=1"]
         process.send_signal(signal.SIGTERM)
@@ -331,7 +331,7 @@ def test_serve(arguments, tmp_path, notices):
         assert process.returncode == 0
     assert "Traceback" not in errors
     if "--json" in arguments:
-        assert json.loads(errors.splitlines()[-1])["message"] == "default:a has ended"
+        assert json.loads(errors.splitlines()[-1])["message"] == "default:a has stopped"
 
 
 @pytest.mark.parametrize(
@@ -352,7 +352,7 @@ def test_nobody_has_to_be_told(monkeypatch, caplog, tmp_path):
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
     assert caplog.messages == []
     notify("READY=1")
-    assert "could not be told READY=1" in caplog.text
+    assert "failed to notify systemd" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -119,7 +119,7 @@ tick = "soon"
 [wrong]
 """)
     assert [line.removeprefix(f"{path}:") for line in mistakes_of(path)] == [
-        "3: node.data is missing; Raft needs a folder for its promises, or ':memory:' for a trial",
+        "3: node.data is missing: Raft needs a directory for its log (or ':memory:', for tests only)",
         "4: node.nmae is not known; the nearest is node.name",
         "7: peers.a is '10.0.0.1'; it must be host:port",
         "10: transactions.resend_initial is 20; it must be at most resend_max, 10",
@@ -132,20 +132,20 @@ tick = "soon"
     ("sections", "text"),
     [
         ({"node": {"name": "d"}, "peers": {"a": "h:1"}}, "node.name is 'd'; it must be one of the peers, a"),
-        ({"node": {"name": "a", "listen": "0.0.0.0:1"}}, "node.advertise is missing; others cannot be told"),
+        ({"node": {"name": "a", "listen": "0.0.0.0:1"}}, "node.advertise is missing"),
         (
             {"node": {"name": "a", "listen": "unix:/run/a"}},
-            "node.advertise is missing; others cannot be told to connect",
+            "node.advertise is missing: other nodes cannot connect",
         ),
-        ({"node": {"name": "a", "raft": True}}, "node.data is missing; Raft needs a folder"),
-        ({"node": {"name": "a"}, "directory": {"kind": "etcd"}}, "directory.endpoints is missing; it must be a list"),
-        ({"node": {"name": "a"}, "directory": {"endpoints": ["h:1"]}}, "directory.endpoints is of no use with"),
+        ({"node": {"name": "a", "raft": True}}, "node.data is missing"),
+        ({"node": {"name": "a"}, "directory": {"kind": "etcd"}}, "directory.endpoints is missing"),
+        ({"node": {"name": "a"}, "directory": {"endpoints": ["h:1"]}}, "directory.endpoints is set, but"),
         (
             {"node": {"name": "a"}, "security": {"private_key": "k"}},
             "security: private_key and password require a certificate",
         ),
         ({"node": {"name": "a"}, "raft": {"tick": 1}}, "raft: tick 1, heartbeat_interval 0.05 and election_timeout"),
-        ({}, "node.name is missing: say it in the file, or by $ORBIT_NET_NODE_NAME"),
+        ({}, "node.name is missing: set it in the file or with $ORBIT_NET_NODE_NAME"),
     ],
 )
 def test_what_does_not_go_together(sections, text):
@@ -162,7 +162,7 @@ def test_a_file_that_is_none(file, tmp_path):
     assert mistakes_of(file("[node]\nname = \n")) == [f"{tmp_path}/a.toml:2: this is no TOML: Invalid value"]
     assert "this is no TOML" in mistakes_of(file("[node]\nname = '''"))[0]
     (tmp_path / "a.toml").write_bytes(b"\xff")
-    assert mistakes_of(tmp_path / "a.toml") == [f"{tmp_path}/a.toml: the file is not in UTF-8, as TOML has to be"]
+    assert mistakes_of(tmp_path / "a.toml") == [f"{tmp_path}/a.toml: the file is not valid UTF-8, which TOML requires"]
 
 
 def test_what_a_program_makes():

@@ -45,7 +45,7 @@ async def test_a_directory_that_comes_late(caplog):
         tasks.start_soon(directory.join, NODE)
         tasks.start_soon(ask, "Book")
         await anyio.sleep(100)
-        assert "it has not joined the directory: " in directory.trouble
+        assert "the node has not joined the directory: " in directory.trouble
         assert owners == []
         assert sum(record.name == "orbit_net.node" for record in caplog.records) == 2  # one a minute
         assert len(made) > 5
@@ -62,7 +62,7 @@ async def test_a_directory_that_comes_late(caplog):
         tasks.start_soon(ask, "Film")  # while there is one more
         await anyio.lowlevel.checkpoint()
         directory.host(["Book", "Film", "Song"])
-        tasks.start_soon(directory.tell_types)
+        tasks.start_soon(directory.publish_types)
         await until(lambda: len(owners) == 2)
         [info] = directory.nodes
         assert info.capabilities.addressable_types == ("Book", "Film", "Song")
@@ -106,7 +106,7 @@ async def test_a_watch_that_is_faster_than_the_answer():
 async def test_a_list_of_peers():
     """All are taken to host the same; a node that the list does not have is added to its own."""
     directory = PeerDirectory([NodeInfo(NodeId("b"), "10.0.0.2", 1)], NODE.id)
-    assert directory.trouble == "it does not listen yet"
+    assert directory.trouble == "the node is not listening yet"
     directory.host(["Book"])
     await directory.join(NODE)
     assert directory.trouble is None

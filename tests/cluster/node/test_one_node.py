@@ -133,7 +133,7 @@ async def test_alive_and_not_ready():
                 }
                 report = await OperatorServiceStub(channel).get_report(GetReportRequest())
             assert statuses == dict.fromkeys(statuses, "NOT_SERVING") | {"liveness": "SERVING"}
-            assert report.not_ready == ["no leader of Raft is known"]
+            assert report.not_ready == ["Raft has no known leader"]
 
 
 async def test_the_end_by_a_signal(caplog):
@@ -154,7 +154,7 @@ async def test_the_end_by_a_signal(caplog):
         assert node.stage is Stage.GONE
     steps = [record.step for record in caplog.records if hasattr(record, "step")]
     assert steps == ["leadership", "actors", "peers", "calls"]
-    assert caplog.records[-1].getMessage() == "default:a has ended"
+    assert caplog.records[-1].getMessage() == "default:a has stopped"
 
 
 async def test_a_second_signal():
@@ -196,7 +196,7 @@ async def test_a_step_that_takes_too_long(caplog):
             await begun.wait()
             await node.drain()
             tasks.cancel_scope.cancel()
-    assert "default:a leaves: actors took longer than 0.02 s; it goes on without" in caplog.messages
+    assert "step 'actors' timed out after 0.02 s" in caplog.text
 
 
 @pytest.mark.slow
@@ -294,7 +294,7 @@ async def test_who_is_no_stranger(monkeypatch):
     security = ClusterSecurity(secret=secret)
     async with operated(OrbitNode(config(security))) as operator:
         assert (await operator.get_report(GetReportRequest())).node_id == "a"
-        with pytest.raises(RpcError, match="shows the certificate of a node"):
+        with pytest.raises(RpcError, match="requires a node's certificate"):
             await operator.drain(DrainRequest())
     node = OrbitNode(config(security))
     with anyio.fail_after(HANG):
@@ -353,7 +353,7 @@ async def test_a_directory_of_its_own(secret):
     security = None if secret is None else ClusterSecurity(secret=ClusterSecret(secret))
     node = OrbitNode(config(security, directory={"kind": "raft"}))
     async with operated(node) as operator:
-        assert "it has not joined the directory yet" in (await operator.get_report(GetReportRequest())).not_ready
+        assert "the node has not joined the directory yet" in (await operator.get_report(GetReportRequest())).not_ready
         node.register(Counter)
         assert await node.actors.proxy(Counter, "x").add(1) == 1  # which waits until it has joined
         await node.wait_ready()

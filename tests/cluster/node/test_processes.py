@@ -101,7 +101,7 @@ class Processes:
 
     def has_handed_over(self):
         """Whether a node has led when it left, and has found a successor."""
-        return any("leads now" in self.log(name) for name in self.targets)
+        return any("leadership was transferred" in self.log(name) for name in self.targets)
 
 
 @asynccontextmanager

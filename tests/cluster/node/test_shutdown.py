@@ -130,7 +130,7 @@ async def test_slow_method_delays_only_its_own_actor(tmp_path, caplog, finishes)
             tasks.start_soon(call)
             await nodes.waiting.wait()
             tasks.start_soon(nodes.stop, "b")
-            await eventually(lambda: "actors took longer" in caplog.text)
+            await eventually(lambda: "step 'actors' timed out" in caplog.text)
             assert await nodes.add(other) == "a2"
             if finishes:
                 nodes.gate.set()
@@ -163,8 +163,10 @@ async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, 
         def active():
             return {info.id.key for info in nodes["a"].directory.nodes if info.status.name == "ACTIVE"}
 
-        await eventually(lambda: "c is not a member of Raft: it was removed" in caplog.text and active() == {"a", "b"})
-        assert "it was removed from the cluster" in (await nodes.report("c")).not_ready[0]
+        await eventually(
+            lambda: "c is not a member of Raft: the node was removed" in caplog.text and active() == {"a", "b"}
+        )
+        assert "the node was removed from the cluster" in (await nodes.report("c")).not_ready[0]
         assert await nodes.keys_on("c") == []
         await nodes["a"].raft.add_node(removed, address)
         await nodes["c"].wait_ready()

@@ -87,7 +87,7 @@ def test_what_is_remembered_is_bounded():
 async def test_the_old_version_is_not_waited_for():
     """The question that comes back is an answer; whatever may run twice is not tried again and again either."""
     async with OrbitRsNode("old") as peer, node_with(peer, greeting_wait=FOREVER) as node:
-        with pytest.raises(OrbitError, match="sent the message back"):
+        with pytest.raises(OrbitError, match="does not host actors"):
             await node.ref("Ledger", "one", idempotent=["add"]).invoke("add", 1)
         assert asked(peer) == (1, 1)
 
@@ -126,7 +126,7 @@ async def test_our_own_nodes_are_waited_for_however_long_they_take():
     settings = LinkSettings(timeout=10.0, greeting_wait=1e-9, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([node, caller], _):
         assert await caller.ref("Ledger", "a").invoke("add", amount=2) == 2
-        assert not caller._links.get(node.node_id)._introduction.strange
+        assert not caller._links.get(node.node_id)._handshake.strange
 
 
 @pytest.mark.anyio
@@ -238,7 +238,7 @@ class Caught:
         ("any_name", {"a": 1}, [1]),
         ("any_name", {"a": 1, "z": 1}, "have no order"),
         ("odd", {"a": 1}, [1]),
-        ("odd", {"a": 1, "c": 2}, "put in order"),
+        ("odd", {"a": 1, "c": 2}, "Ledger/a.odd"),
     ],
 )
 async def test_the_order_is_that_of_the_method(method, named, expected):

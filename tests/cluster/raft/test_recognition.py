@@ -292,7 +292,7 @@ async def test_one_security_for_a_node():
             await start_raft_server(consensus, "127.0.0.1:0", tls=TlsConfig())
     consensus = RaftConsensus(node, [node], security=ClusterSecurity(tls=TlsConfig()))
     async with consensus:
-        with pytest.raises(ConfigurationError, match="plain text"):
+        with pytest.raises(ConfigurationError, match="plaintext"):
             await consensus.start(GrpcRaftTransport(node, {NodeId("b"): "http://b:1"}))
 
 

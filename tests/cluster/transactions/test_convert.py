@@ -207,7 +207,7 @@ BROKEN = [
     ("vote", lambda part: setattr(part, "participant_type", ""), "participant_type: "),
     ("acknowledge", lambda part: setattr(part, "participant_type", ""), "participant_type: "),
     ("status_response", lambda part: setattr(part, "state", None), "state: it is missing"),
-    ("status_response", lambda part: setattr(part.state, "state_type", 9), "state.state_type: there is no"),
+    ("status_response", lambda part: setattr(part.state, "state_type", 9), "state.state_type: unknown"),
 ]
 
 

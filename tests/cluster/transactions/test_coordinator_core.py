@@ -309,7 +309,7 @@ def test_orders_that_cannot_be():
     core.commit(identity, 0.0)
     with pytest.raises(TransactionRefused, match="preparing"):
         core.commit(identity, 0.0)
-    with pytest.raises(TransactionRefused, match="preparing already"):
+    with pytest.raises(TransactionRefused, match="already preparing"):
         core.add_operation(identity, TransactionOperation("9", B, "add"))
     with pytest.raises(TransactionRefused, match="Account/b is not a participant"):
         vote(core, identity, B)

@@ -278,7 +278,7 @@ async def test_a_coordinator_that_comes_back_with_another_log(caplog):
         await cluster.stop("a")
         logs.of["a"] = MemoryLog(), MemoryVoteLog()
         await cluster.start("a")
-        told = "its actors are locked: its coordinator answers UNKNOWN: .* 'orbit-net tx resolve"
+        told = "its actors are locked: its coordinator reports UNKNOWN: .* 'orbit-net tx resolve"
         await until(lambda: len([r for r in caplog.records if re.search(told, r.getMessage())]) == 2)
         for name in "bc":
             participants = cluster.nodes[name].participants

@@ -109,7 +109,7 @@ class HomesService(HomesServiceBase):
         """Wait until no transaction is in doubt here. New votes must be rejected already."""
         participants = self._parts.transactions.participants
         if not await _until(lambda: not participants.in_doubt, _DRAIN):
-            coordinators = names({identity.coordinator for identity in participants.doubtful})
+            coordinators = names({identity.coordinator for identity in participants.in_doubt_transactions})
             raise ClusterError(
                 f"{participants.in_doubt} transactions are in doubt on {self._homes.node_id.key}: start their "
                 f"coordinators ({coordinators}), or end them with 'orbit-net tx resolve'"

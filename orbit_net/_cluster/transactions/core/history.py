@@ -29,7 +29,7 @@ _COORDINATORS: Final = 1_000
 
 
 @set_module("orbit_net.transactions")
-class Standing(Enum):
+class ParticipantState(Enum):
     """A participant's state of one transaction. PAST means that it finished too long ago to know the outcome."""
 
     __hash__ = object.__hash__  # Enum.__hash__ is a Python function, and this is a hot dict key
@@ -74,16 +74,16 @@ class History:
         self.recover(new, self._horizons | risen)
         return tuple(Pruned(*log, horizon) for log, horizon in risen.items())
 
-    def standing(self, name: Name) -> Standing:
+    def standing(self, name: Name) -> ParticipantState:
         """Return the outcome of a transaction on an actor, or UNKNOWN."""
         transaction_id = name[1]
         coordinator = transaction_id.coordinator
         if name in self._applied.get(coordinator, ()):
-            return Standing.COMMITTED
+            return ParticipantState.COMMITTED
         if name in self._aborted:
-            return Standing.ABORTED
+            return ParticipantState.ABORTED
         horizon = self._horizons.get((coordinator, transaction_id.log_id), -1)
-        return Standing.PAST if transaction_id.place <= horizon else Standing.UNKNOWN
+        return ParticipantState.PAST if transaction_id.place <= horizon else ParticipantState.UNKNOWN
 
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
         """Return the actors on which a transaction has finished."""
@@ -142,3 +142,6 @@ class History:
 
     def __repr__(self) -> str:
         return f"<History, {sum(map(len, self._applied.values()))} applied, {len(self._aborted)} aborted>"
+
+
+Standing = ParticipantState

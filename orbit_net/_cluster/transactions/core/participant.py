@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.transactions.core.history import History, Standing
+from orbit_net._cluster.transactions.core.history import History, ParticipantState
 from orbit_net._cluster.transactions.core.lock_table import Claim, LockTable, Place
 from orbit_net._cluster.transactions.core.messages import (
     Acknowledge,
@@ -77,28 +77,28 @@ class _Move(Enum):
     REFUSE = "reject a request that contradicts the state"
 
 
-_MOVES: Final[Mapping[tuple[Standing, _Order], _Move]] = {
-    (Standing.UNKNOWN, _Order.PREPARE): _Move.DECIDE,
-    (Standing.UNKNOWN, _Order.COMMIT): _Move.REFUSE,
-    (Standing.UNKNOWN, _Order.ABORT): _Move.NOTE,
-    (Standing.PREPARED, _Order.PREPARE): _Move.SAY_YES,
-    (Standing.PREPARED, _Order.COMMIT): _Move.APPLY,
-    (Standing.PREPARED, _Order.ABORT): _Move.UNDO,
-    (Standing.COMMITTED, _Order.PREPARE): _Move.SAY_YES,
-    (Standing.COMMITTED, _Order.COMMIT): _Move.ACKNOWLEDGE,
-    (Standing.COMMITTED, _Order.ABORT): _Move.REFUSE,
-    (Standing.ABORTED, _Order.PREPARE): _Move.SAY_NO,
-    (Standing.ABORTED, _Order.COMMIT): _Move.REFUSE,
-    (Standing.ABORTED, _Order.ABORT): _Move.ACKNOWLEDGE,
-    (Standing.PAST, _Order.PREPARE): _Move.SAY_NO,
-    (Standing.PAST, _Order.COMMIT): _Move.ACKNOWLEDGE,
-    (Standing.PAST, _Order.ABORT): _Move.ACKNOWLEDGE,
+_MOVES: Final[Mapping[tuple[ParticipantState, _Order], _Move]] = {
+    (ParticipantState.UNKNOWN, _Order.PREPARE): _Move.DECIDE,
+    (ParticipantState.UNKNOWN, _Order.COMMIT): _Move.REFUSE,
+    (ParticipantState.UNKNOWN, _Order.ABORT): _Move.NOTE,
+    (ParticipantState.PREPARED, _Order.PREPARE): _Move.SAY_YES,
+    (ParticipantState.PREPARED, _Order.COMMIT): _Move.APPLY,
+    (ParticipantState.PREPARED, _Order.ABORT): _Move.UNDO,
+    (ParticipantState.COMMITTED, _Order.PREPARE): _Move.SAY_YES,
+    (ParticipantState.COMMITTED, _Order.COMMIT): _Move.ACKNOWLEDGE,
+    (ParticipantState.COMMITTED, _Order.ABORT): _Move.REFUSE,
+    (ParticipantState.ABORTED, _Order.PREPARE): _Move.SAY_NO,
+    (ParticipantState.ABORTED, _Order.COMMIT): _Move.REFUSE,
+    (ParticipantState.ABORTED, _Order.ABORT): _Move.ACKNOWLEDGE,
+    (ParticipantState.PAST, _Order.PREPARE): _Move.SAY_NO,
+    (ParticipantState.PAST, _Order.COMMIT): _Move.ACKNOWLEDGE,
+    (ParticipantState.PAST, _Order.ABORT): _Move.ACKNOWLEDGE,
 }
 
-_STATES: Final[Mapping[Standing, StateKind]] = {
-    Standing.PREPARED: StateKind.PREPARED,
-    Standing.COMMITTED: StateKind.COMMITTED,
-    Standing.ABORTED: StateKind.ABORTED,
+_STATES: Final[Mapping[ParticipantState, StateKind]] = {
+    ParticipantState.PREPARED: StateKind.PREPARED,
+    ParticipantState.COMMITTED: StateKind.COMMITTED,
+    ParticipantState.ABORTED: StateKind.ABORTED,
 }
 
 
@@ -183,10 +183,10 @@ class ParticipantCore:
         text = self._states.get(actor)
         return json_of("the state", self._behaviour(actor).initial(actor)) if text is None else text
 
-    def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> Standing:
+    def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
         """Return an actor's state of a transaction."""
         name = (actor, transaction_id)
-        return Standing.PREPARED if name in self._votes else self._history.standing(name)
+        return ParticipantState.PREPARED if name in self._votes else self._history.standing(name)
 
     def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return an actor's state of a transaction, or None. Pass it on only once earlier records are durable."""

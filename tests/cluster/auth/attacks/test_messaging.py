@@ -151,7 +151,7 @@ async def test_an_actor_does_not_live_twice(secured, source, claim):
             else:
                 answer = (await answers_to(stub, question))[1]
                 failure = answer.error or answer.invocation_response_error
-                assert "only nodes of the cluster" in failure.description
+                assert "only cluster members" in failure.description
         assert refused(first) == 1
         assert not first.actors.active
         assert await first.ref("Ledger", key).invoke("add", 1) == 2

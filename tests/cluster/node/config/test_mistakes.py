@@ -460,7 +460,7 @@ class Made:
     [
         (Static, r"Static.add is a @staticmethod, .* 'async def add\(self, ...\)'"),
         (Klass, r"Klass.add is a @classmethod, .* 'async def add\(self, ...\)'"),
-        (Selfless, "Selfless.add has no place for self"),
+        (Selfless, "Selfless.add has no parameter for self"),
         (Generating, "Generating.add is an async generator"),
         (Hooked, r"Hooked.on_activate is not 'async def'; it must be 'async def on_activate\(self\)'"),
     ],
@@ -494,7 +494,7 @@ async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
     """Arguments and values that are too large for a message are refused on the actor's own node too."""
     async with cluster("n1", "c1", actor=Big) as ([node, caller], _):
         ref = (node if local else caller).ref("Big", "a")
-        with pytest.raises(ConfigurationError, match=r"\d+ bytes are more than the 4000000 of a message"):
+        with pytest.raises(ConfigurationError, match=r"max_message \(4000000\)"):
             await ref.invoke("take", "x" * 4_100_000)
         assert await ref.invoke("take", "x" * 3_000_000) == 1
         with pytest.raises(

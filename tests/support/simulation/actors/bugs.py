@@ -36,7 +36,9 @@ BUGS = {
     "the value of a lost activation is told": Bug(
         Activation, "_run_turn", "if self._claim is not None and self._is_lost():", "if False:", seed=10
     ),
-    "a lost activation writes its state once more": Bug(Activation, "_last", "if self._is_lost():", "if False:"),
+    "a lost activation writes its state once more": Bug(
+        Activation, "_shutdown_step", "if self._is_lost():", "if False:"
+    ),
     "the safe time has no margin": Bug(Membership, "_safe", "(1 - _MARGIN)", "1"),
     "the safe time is counted from the answer": Bug(
         Membership,
@@ -66,17 +68,17 @@ BUGS = {
     "the place is given up before the last write": Bug(
         Activation,
         "run",
-        'await self._last("on_deactivate", self._deactivate)',
-        'await release(self.reference); await self._last("on_deactivate", self._deactivate)',
+        'await self._shutdown_step("on_deactivate", self._deactivate)',
+        'await release(self.reference); await self._shutdown_step("on_deactivate", self._deactivate)',
     ),
     "the place of a deactivated actor is kept": Bug(
-        Activation, "run", 'await self._last("the release", partial(release, self.reference))', "pass"
+        Activation, "run", 'await self._shutdown_step("the release", partial(release, self.reference))', "pass"
     ),
     "a closing actor takes further turns": Bug(
         Activation, "add", "if self.phase is not Phase.ALIVE:", "if False:", seed=16
     ),
     "what came for a closing actor is forgotten": Bug(
-        ActorServer, "_live", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=2
+        ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=2
     ),
     # --- the static directory
     "a stand-in keeps the actors of a node that has returned": Bug(
@@ -102,7 +104,7 @@ BUGS = {
     "the chain is not looked at on its own node": Bug(
         invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in", seed=6
     ),
-    "the deadline does not travel": Bug(Handshake, "wire", "min(left, _LONGEST)", "_LONGEST"),
+    "the deadline does not travel": Bug(Handshake, "wire", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
     "a method begins though its caller is late": Bug(
         Mailbox, "_is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
     ),

@@ -25,7 +25,7 @@ _UNTOUCHED = ("was not carried out", "was not sent in time")
 """What is said of an invocation that has not begun, and never will."""
 _DOUBT = "may have been carried out"
 """What is said of one that nobody knows about."""
-COMES_BACK = "waits for this call itself"
+COMES_BACK = "is itself waiting for this call"
 """What is said of one that comes back to an actor which waits for it."""
 
 
