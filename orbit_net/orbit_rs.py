@@ -1,7 +1,7 @@
 """The names of Orbit-RS's network layer in one module, for code ported from Rust.
 
 Most are re-exports. Only :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest` are
-defined here. ``docs/orbit-rs.md`` maps all names and explains the differences.
+defined here. ``docs/migration/orbit-rs.md`` maps all names and explains the differences.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Durations, of which only how many there were of about each length is kept."""
+"""A latency histogram with logarithmic buckets and bounded memory."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ if TYPE_CHECKING:
 
 
 _STEP: Final = 1.01
-"""A bucket ends at so many times the length at which it begins: quantiles are right to half a percent."""
+"""The ratio of a bucket's upper to its lower bound, which makes quantiles accurate to 0.5 %."""
 _BUCKETS_PER_E: Final = 1 / math.log(_STEP)
 _SHORTEST: Final = 1e-6
-"""Seconds; what is shorter is counted with it, for no call over a network is."""
+"""Seconds. Shorter durations are counted in this bucket."""
 
 
 @set_module("orbit_net.benchmark")
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """How many durations were at most ``limit`` seconds long, and longer than the limit of the bar before."""
+    """A histogram bar: the ``count`` of durations above the previous bar's limit and at most ``limit`` seconds."""
 
     limit: float
     count: int
@@ -30,10 +30,10 @@ class Bar:
 
 @set_module("orbit_net.benchmark")
 class Latencies:
-    """Durations in seconds, in the memory of some 1,000 numbers however many they are.
+    """A histogram of durations in seconds, with at most about 1,000 buckets.
 
-    ``shortest``, ``longest`` and ``total`` are exact; :meth:`quantiles` are right to 0.5 %, by buckets that grow with
-    the durations (Masson, Rim and Lee, "DDSketch", VLDB 2019, section 2).
+    ``shortest``, ``longest`` and ``total`` are exact. :meth:`quantiles` are accurate to 0.5 %, because the buckets grow
+    logarithmically (Masson, Rim and Lee, "DDSketch", VLDB 2019, section 2).
     """
 
     __slots__ = ("_buckets", "count", "longest", "shortest", "total")
@@ -46,7 +46,7 @@ class Latencies:
         self.longest = 0.0
 
     def add(self, seconds: float) -> None:
-        """Count one duration."""
+        """Record one duration."""
         self.count += 1
         self.total += seconds
         if seconds < self.shortest:
@@ -57,7 +57,7 @@ class Latencies:
         self._buckets[bucket] = self._buckets.get(bucket, 0) + 1
 
     def update(self, others: Latencies) -> None:
-        """Count the durations of another one as well."""
+        """Merge another histogram into this one."""
         self.count += others.count
         self.total += others.total
         self.shortest = min(self.shortest, others.shortest)
@@ -67,11 +67,11 @@ class Latencies:
 
     @property
     def average(self) -> float:
-        """The arithmetic mean; 0 of none."""
+        """The mean duration in seconds; 0 if the histogram is empty."""
         return self.total / self.count if self.count else 0.0
 
     def quantiles(self, shares: Sequence[float]) -> list[float]:
-        """Return the duration that each of ``shares`` (0 to 1, ascending) does not exceed; nothing of none."""
+        """Return the duration at each quantile in ``shares`` (ascending, 0 to 1); an empty list without samples."""
         found: list[float] = []
         if not self.count:
             return found
@@ -83,9 +83,9 @@ class Latencies:
         return found
 
     def bars(self, most: int) -> list[Bar]:
-        """Return at most so many bars from the shortest to the longest, each limit the same multiple of the one before.
+        """Return at most ``most`` histogram bars, from the shortest to the longest duration, on a logarithmic scale.
 
-        So one call that took a hundred times as long as the others leaves something to be seen of these.
+        The scale keeps the bulk of the samples visible when there are outliers.
         """
         if not self.count:
             return []

@@ -1,4 +1,4 @@
-"""One call after the other of one method, with messages that were encoded before."""
+"""The call that a benchmark repeats: one gRPC method with pre-encoded request messages."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 @set_module("orbit_net.benchmark")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamLimits:
-    """How long a call with a stream is, where the messages and the server do not say so.
+    """Limits on the length of each streaming call in a benchmark. Reaching a limit is not an error.
 
-    ``messages`` are sent in a call, the given ones again and again if need be, or received where only the server
-    streams; no message is sent after ``duration`` seconds, and none received where only the server streams. Leaving
-    such a call early is no error. ``interval`` seconds pass between two messages that are sent.
+    ``messages`` is the number of messages to send, repeating the given ones if necessary. After ``duration`` seconds no
+    more are sent. For a server-streaming method, both limit the received messages instead. ``interval`` is the delay in
+    seconds between sent messages.
     """
 
     messages: int | None = None
@@ -51,11 +51,16 @@ class StreamLimits:
 
 @set_module("orbit_net.benchmark")
 class RepeatedCall:
-    """Makes calls for :class:`~orbit_net.benchmark.Run`, on as many connections as there are ``channels``.
+    """Calls one gRPC method for a benchmark :class:`~orbit_net.benchmark.Run`. Calls are never retried.
 
-    Their codec takes ``bytes`` as they are. A unary call, or one whose replies alone are a stream, sends the next of
-    ``messages``, and begins anew after the last; a call that streams its requests sends all of them. A call may take
-    ``timeout`` seconds. What the service config says of retries is left out: each call is one attempt.
+    Args:
+        channels: The channels over which the callers are spread. Their codec must pass ``bytes`` through.
+        path: The method, as ``/package.Service/Method``.
+        cardinality: Which sides of the method stream.
+        messages: Encoded requests. A client-streaming call sends all; other calls take one each, round-robin.
+        timeout: The timeout of each call, in seconds.
+        metadata: The request metadata of each call.
+        limits: Limits on streaming calls.
     """
 
     def __init__(
@@ -72,7 +77,7 @@ class RepeatedCall:
         if not channels:
             raise invalid_argument("channels", channels, "at least one")
         if not messages and not cardinality.value[0]:
-            raise ConfigurationError(f"{path} takes one message, and there is none")
+            raise ConfigurationError(f"{path} needs one request message, but none was given")
         self._channels = channels
         self._path = path
         self._cardinality = cardinality
@@ -82,7 +87,7 @@ class RepeatedCall:
         self._call = getattr(self, _CALLS[cardinality])
 
     async def __call__(self, caller: int, number: int) -> None:
-        """Make a call to its end. Raises :class:`~orbit_net.errors.RpcError` unless that is OK."""
+        """Make one complete call. Raises :class:`~orbit_net.errors.RpcError` unless its status is OK."""
         channel = self._channels[caller % len(self._channels)]
         await self._call(channel.request(self._path, self._cardinality, bytes, bytes, **self._options), number)
 

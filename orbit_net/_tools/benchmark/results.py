@@ -1,4 +1,4 @@
-"""What has become of the calls of a run."""
+"""The statistics of a benchmark run: latencies by status, errors, and a timeline."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from orbit_net._tools.benchmark.timeline import Timeline
 from orbit_net.status import Status
 
 _TEXTS: Final = 50
-"""Different errors that are kept: some servers put the time, or a number, into each."""
-_OTHERS: Final = "(other texts)"
+"""The number of distinct error messages that are kept: some servers put a timestamp or ID into each."""
+_OTHERS: Final = "(other messages)"
 
 
 @set_module("orbit_net.benchmark")
 class Results:
-    """Counts calls that have ended, by their status; its size does not depend on how many they are."""
+    """The statistics of a benchmark's finished calls, by status. Memory use does not grow with their number."""
 
     def __init__(self) -> None:
         self.latencies: dict[Status, Latencies] = {}
         self.errors: Counter[tuple[Status, str]] = Counter()
-        """How often each error came; of more than 50 different ones the first 50 have their text."""
+        """The count of each error. Only the first 50 distinct messages are kept."""
         self.timeline = Timeline()
 
     def add(self, status: Status, latency: float, ended: float, text: str = "") -> None:
-        """Count a call that took ``latency`` seconds and ended so many seconds after the run began."""
+        """Record a call that took ``latency`` seconds and finished ``ended`` seconds into the run."""
         latencies = self.latencies.get(status)
         if latencies is None:
             latencies = self.latencies[status] = Latencies()
@@ -39,11 +39,11 @@ class Results:
 
     @property
     def count(self) -> int:
-        """How many calls have ended."""
+        """The number of finished calls."""
         return sum(latencies.count for latencies in self.latencies.values())
 
     def latencies_of(self, *, errors: bool) -> Latencies:
-        """Return how long calls took that were answered with OK, or with ``errors`` all of them."""
+        """Return the latencies of the successful calls, or with ``errors``, of all calls."""
         found = Latencies()
         for status, latencies in self.latencies.items():
             if errors or status is Status.OK:

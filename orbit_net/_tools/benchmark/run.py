@@ -1,4 +1,4 @@
-"""The callers of a benchmark, and when each of them makes its next call."""
+"""Schedules the concurrent callers of a benchmark, in a closed loop or at a fixed rate."""
 
 from __future__ import annotations
 
@@ -22,16 +22,15 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.benchmark")
 class Run:
-    """Makes the calls of a load, once, by ``call(caller, number)``, and counts what becomes of them.
+    """One benchmark run: calls ``call(caller, number)`` as ``load`` specifies, and records the results.
 
-    ``caller`` is from 0 to the load's concurrency, ``number`` that of the call. What it raises as an
-    :class:`~orbit_net.errors.RpcError` is counted; anything else ends the run.
+    ``caller`` is the index of the concurrent caller, and ``number`` that of the call. An
+    :class:`~orbit_net.errors.RpcError` is recorded; any other exception ends the run.
 
-    With a rate the latency of a call counts from when it was *due*, if its caller was still waiting for the server
-    then. A caller that waits for a slow answer would else leave out the very calls that would have been slow, and a
-    server that stood still for ten seconds would have one slow call instead of thousands: coordinated omission (Gil
-    Tene, "How NOT to Measure Latency"; so does his wrk2). What is due while all callers wait is made up for by the
-    first that is free; what is still due at the end is in :attr:`never_made`.
+    At a fixed rate, the latency of a delayed call is measured from its scheduled start. This corrects for coordinated
+    omission (Gil Tene, "How NOT to Measure Latency", and wrk2): otherwise a server that stalls for ten seconds would
+    show one slow call instead of thousands. Calls that were scheduled but never started are counted in
+    :attr:`never_made`.
     """
 
     def __init__(self, load: LoadSettings, call: Callable[[int, int], Awaitable[None]]) -> None:
@@ -45,7 +44,7 @@ class Run:
         self._open: dict[int, float] = {}
 
     async def run(self) -> None:
-        """Return when the last call has ended. Cancellation leaves what has been counted, and the calls it ended."""
+        """Run until the last call has finished. After a cancellation, the results so far remain available."""
         self._now = clock()
         self._began = self._now()
         callers = int(min(self.load.concurrency, self.load.most))
@@ -56,24 +55,24 @@ class Run:
 
     @property
     def elapsed(self) -> float:
-        """Seconds since the beginning, or from there to the end."""
+        """Seconds since the run started, or its total duration once it has finished."""
         if self._now is None:
             return 0.0
         return (self._now() if self._ended is None else self._ended) - self._began
 
     @property
     def waiting(self) -> list[float]:
-        """How long each call that has not ended is under way; after a cancellation, those that it has ended."""
+        """The age in seconds of each call in flight; after a cancellation, of each cancelled call."""
         elapsed = self.elapsed
         return [elapsed - since for since in self._open.values()]
 
     @property
     def never_made(self) -> int:
-        """How many calls are due by now, and were not made because every caller waited until now, or to the end."""
+        """The number of scheduled calls that have not started because all callers were busy."""
         return max(0, self.load.due_before(self.elapsed) - self._taken)
 
     def _next(self) -> int | None:
-        """Return the number of the next call; None when there is no further one."""
+        """Return the number of the next call, or None if the run is complete."""
         number = self._taken
         duration = self.load.duration
         over = duration is not None and max(self.elapsed, self.load.due_at(number)) >= duration
@@ -88,7 +87,7 @@ class Run:
             if self.load.rate is not None:
                 due = self.load.due_at(number)
                 if due > since:
-                    # Event loops wake late by up to a millisecond, which is no fault of the server: it counts from now.
+                    # Timers fire up to a millisecond late, which is not the server's latency: measure from now.
                     await anyio.sleep(due - since)
                     since = self.elapsed
                 else:
@@ -103,7 +102,7 @@ class Run:
         try:
             await self._call(caller, number)
         except RpcError as error:
-            await checkpoint()  # without a connection calls fail at once, and nobody else would have a turn
+            await checkpoint()  # without a connection, calls fail without yielding to the event loop
             return error.status, error.message or ""
         return Status.OK, ""
 

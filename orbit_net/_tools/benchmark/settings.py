@@ -1,4 +1,4 @@
-"""What is asked of a server: how many calls, how many at once, for how long, and how often."""
+"""The load profile of a benchmark: concurrency, number of calls, duration and rate."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _TOTAL = 200
 @set_module("orbit_net.benchmark")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadSettings:
-    """Calls by ``concurrency`` callers, up to ``total`` calls or for ``duration`` seconds, whichever comes first.
+    """The load of a benchmark: ``concurrency`` callers make ``total`` calls or run for ``duration`` seconds.
 
-    Without either there are 200, as with ghz, whose 50 callers are the default as well. Without ``rate`` each caller
-    makes its next call when it has the answer to its last: a closed loop, which shows how much a server can do. With
-    ``rate`` so many calls a second are due, whether the server answers or not: an open loop, which shows how long
-    users wait.
+    The run ends at whichever limit comes first. The defaults are those of ghz: 200 calls by 50 callers. Without
+    ``rate``, each caller starts a call when its previous one finishes (closed loop), which measures throughput. With
+    ``rate``, that many calls per second are scheduled regardless of the responses (open loop), which measures the
+    latency that users see.
     """
 
     concurrency: int = 50
@@ -38,15 +38,15 @@ class LoadSettings:
 
     @property
     def most(self) -> float:
-        """How many calls there will be at most; infinite where only the time ends them."""
+        """The maximum number of calls; infinite if only the duration limits the run."""
         return inf if self.total is None else self.total
 
     def due_at(self, call: int) -> float:
-        """Return when a call is due, in seconds after the beginning; the first has the number 0. 0 without a rate."""
+        """Return the scheduled start of call number ``call`` (from 0), in seconds into the run; 0 without a rate."""
         return 0.0 if self.rate is None else call / self.rate
 
     def due_before(self, elapsed: float) -> int:
-        """Return how many calls are due in the first ``elapsed`` seconds; 0 without a rate."""
+        """Return the number of calls scheduled in the first ``elapsed`` seconds; 0 without a rate."""
         if self.rate is None:
             return 0
         elapsed = elapsed if self.duration is None else min(elapsed, self.duration)

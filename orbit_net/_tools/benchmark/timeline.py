@@ -1,4 +1,4 @@
-"""What a run was like from its beginning to its end, in a bounded number of equal parts."""
+"""A benchmark's calls over time, in a bounded number of equal intervals."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from typing import Final
 from orbit_net._base.public import set_module
 
 _PARTS: Final = 120
-"""At most; a picture shows no more of them."""
+"""The maximum number of intervals."""
 _FIRST_WIDTH: Final = 0.1
-"""Seconds of a part, as long as the run is short."""
+"""The initial length of an interval, in seconds."""
 
 
 @set_module("orbit_net.benchmark")
 class Part:
-    """The calls that ended in one part of a run."""
+    """Statistics of the calls that finished in one interval of a benchmark's timeline."""
 
     __slots__ = ("calls", "errors", "longest")
 
     def __init__(self) -> None:
         self.calls = 0
         self.errors = 0
-        """Those of them that have failed."""
+        """The number of failed calls."""
         self.longest = 0.0
-        """Seconds that the slowest of them took."""
+        """The highest latency, in seconds."""
 
     def update(self, other: Part) -> None:
-        """Take in what happened in another one."""
+        """Merge another interval into this one."""
         self.calls += other.calls
         self.errors += other.errors
         self.longest = max(self.longest, other.longest)
@@ -34,7 +34,7 @@ class Part:
 
 @set_module("orbit_net.benchmark")
 class Timeline:
-    """Parts of ``width`` seconds; when they would be more than 120, each two become one."""
+    """A benchmark's calls in intervals of ``width`` seconds. Beyond 120 intervals, neighbours are merged in pairs."""
 
     __slots__ = ("parts", "width")
 
@@ -43,7 +43,7 @@ class Timeline:
         self.parts: list[Part] = []
 
     def add(self, at: float, latency: float, *, failed: bool) -> None:
-        """Count a call that ended ``at`` seconds after the run began."""
+        """Record a call that finished ``at`` seconds into the run."""
         while (place := int(at / self.width)) >= _PARTS:
             self._halve()
         while place >= len(self.parts):

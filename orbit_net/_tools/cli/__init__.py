@@ -1,4 +1,4 @@
-"""The command ``orbit-net``."""
+"""The ``orbit-net`` command line."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command with these arguments, by default the process's, and return its exit status.
+    """Run the command line with ``arguments`` (default: ``sys.argv[1:]``) and return the exit status.
 
-    0: done; 1: not done, with the reason on standard error; 2: the arguments make no sense (``gen`` and ``codec`` raise
-    it as SystemExit); others as the command's help says.
+    0 is success, 1 a failure with the reason on standard error, and 2 a usage error (``gen`` and ``codec`` raise it as
+    SystemExit). A command's help lists its other statuses.
     """
     if arguments is None:
         _leave_out_directory()
@@ -37,15 +37,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 return 1
         else:
             return run(arguments)
-    from orbit_net._tools.cli.plain import run as run_plain  # noqa: PLC0415 - a probe has no time to load what it does not use
+    from orbit_net._tools.cli.plain import run as run_plain  # noqa: PLC0415 - keeps the health probe's start-up fast
 
     return run_plain(arguments)
 
 
 def _leave_out_directory() -> None:
-    """Import nothing more from the working directory, where ``python -m`` looks first: others may have filled it."""
+    """Remove the working directory, which ``python -m`` adds and others may have written to, from ``sys.path``."""
     try:
         here = os.getcwd()
-    except FileNotFoundError:  # it was removed, and has nothing to import
+    except FileNotFoundError:  # the working directory was deleted
         return
     sys.path[:] = [path for path in sys.path if path and os.path.realpath(path) != here]

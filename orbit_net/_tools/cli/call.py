@@ -1,4 +1,4 @@
-"""``orbit-net call``: any method of any server, without generated code."""
+"""``orbit-net call``: call any method of a gRPC server without generated code, like grpcurl."""
 
 import json as json_format
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Mapping
@@ -26,7 +26,7 @@ from orbit_net.errors import RpcError
 
 
 class Format(StrEnum):
-    """How messages are written."""
+    """The text format of messages."""
 
     JSON = "json"
     TEXT = "text"
@@ -37,10 +37,10 @@ class MessageOptions:
     """How requests are read and replies are shown."""
 
     emit_defaults: bool = option(False, "show fields that have their default value, too")
-    allow_unknown_fields: bool = option(False, "leave out what the request's message does not have")
-    rpc_header: list[str] | None = option(None, "as --header, for the call alone", metavar="HEADER")
-    reflect_header: list[str] | None = option(None, "as --header, for the server's reflection alone", metavar="HEADER")
-    verbose: bool = option(False, "tell of headers and trailers on standard error", "-v", "--verbose")
+    allow_unknown_fields: bool = option(False, "ignore unknown fields in requests")
+    rpc_header: list[str] | None = option(None, "like --header, but only for the call", metavar="HEADER")
+    reflect_header: list[str] | None = option(None, "like --header, but only for reflection", metavar="HEADER")
+    verbose: bool = option(False, "print headers and trailers on standard error", "-v", "--verbose")
     format: Format = option(Format.JSON, "json, or text for protobuf's text format", metavar="FORMAT")
 
 
@@ -56,12 +56,12 @@ def run(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> int:
-    """Call a method of any server.
+    """Call a method of any gRPC server.
 
-    A method that takes a stream takes any number of JSON documents, one after the other. Each is sent as soon as it is
-    there and each reply is shown as soon as it comes, at a terminal too: type, and end with Ctrl-D.
+    A client-streaming method takes any number of JSON documents. Each is sent as soon as it is read, and each response
+    is printed as it arrives. At a terminal, end the input with Ctrl-D.
 
-    The exit status is 64 and the status of the call if that fails, and 1 if there was no call.
+    The exit status is 64 plus the gRPC status code if the call fails, and 1 if no call was made.
 
     Example::
 
@@ -87,12 +87,12 @@ async def _call(
         schema = open_schema(files, channel, connection.for_calls(messages.reflect_header))
         method = await find_method(schema, name)
         form = _format(schema, messages, json=json)
-        tell = print_lines if messages.verbose else _keep_quiet
-        tell(["", "Resolved method descriptor:", method.text, ""])
-        tell(["Request metadata to send:", *_shown(options.get("metadata")), ""])
+        log = print_lines if messages.verbose else _keep_quiet
+        log(["", "Resolved method descriptor:", method.text, ""])
+        log(["Request metadata to send:", *_shown(options.get("metadata")), ""])
         try:
             async with channel.request(method.path, method.cardinality, bytes, bytes, **options) as call:
-                await _converse(call, method, requests_in(data, method.request_type, form), form, tell)
+                await _converse(call, method, requests_in(data, method.request_type, form), form, log)
         except RpcError as error:
             await _report(error, schema, json=json)
             return RPC_STATUS + error.status.value
@@ -115,7 +115,7 @@ async def _converse(
     method: DescribedMethod,
     requests: AsyncGenerator[Any, None],
     form: MessageFormat,
-    tell: Callable[[Iterable[str]], None],
+    log: Callable[[Iterable[str]], None],
 ) -> None:
     """Send the requests while the replies are shown."""
     received = 0
@@ -126,16 +126,16 @@ async def _converse(
         else:
             await call.send_message(await _only(requests, method.name), end=True)
         await call.recv_initial_metadata()
-        tell(["Response headers received:", *_shown(call.initial_metadata), ""])
+        log(["Response headers received:", *_shown(call.initial_metadata), ""])
         async for reply in call:
             received += 1
             text = await form.write(method.reply(reply))
-            tell(["Response contents:"])
+            log(["Response contents:"])
             print(text, flush=True)
     finally:
         if call.trailing_metadata is not None:
-            tell(["", "Response trailers received:", *_shown(call.trailing_metadata)])
-            tell([f"Sent {_count(call.sent, 'request')} and received {_count(received, 'response')}"])
+            log(["", "Response trailers received:", *_shown(call.trailing_metadata)])
+            log([f"Sent {_count(call.sent, 'request')} and received {_count(received, 'response')}"])
 
 
 async def _encoded(requests: AsyncGenerator[Any, None]) -> AsyncIterable[bytes]:
@@ -148,12 +148,12 @@ async def _only(requests: AsyncGenerator[Any, None], method: str) -> bytes:
     """Return the one request of a method that does not take a stream, an empty message if there is none."""
     found = [request async for request in _encoded(requests)]
     if len(found) > 1:
-        raise Failure(f"{method} takes one request, and not {len(found)}")
+        raise Failure(f"{method} takes one request, but {len(found)} were given")
     return found[0] if found else b""
 
 
 async def _report(error: RpcError, schema: Schema, *, json: bool) -> None:
-    """Print how a call has failed, with the details that came, on standard error."""
+    """Print a failed call's status and error details on standard error."""
     data = error.details if isinstance(error.details, bytes) else b""
     status = parsed(RpcStatus, data)
     status.code, status.message = error.status.value, error.message or ""
@@ -166,7 +166,7 @@ async def _report(error: RpcError, schema: Schema, *, json: bool) -> None:
 
 
 async def _details(schema: Schema, status: Any) -> Iterable[Any]:
-    # Messages of Google's pool, and ours knows more types.
+    # Convert to the Any class of the schema's pool, which knows more types than the default pool.
     kind = await schema.message_class("google.protobuf.Any")
     return [kind.FromString(detail.SerializeToString()) for detail in status.details]
 
@@ -182,4 +182,4 @@ def _count(number: int, what: str) -> str:
 
 
 def _keep_quiet(_: Iterable[str]) -> None:
-    """Tell nothing."""
+    """Print nothing."""

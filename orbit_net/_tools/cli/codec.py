@@ -1,4 +1,4 @@
-"""``orbit-net codec``: what the codec makes of a message class."""
+"""``orbit-net codec``: print the encoder and decoder that the codec compiles for a message class."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to the parser of ``orbit-net``."""
-    codec = commands.add_parser("codec", help="look at the compiled codec")
+    codec = commands.add_parser("codec", help="inspect the compiled codec")
     parser = codec.add_subparsers(required=True, metavar="COMMAND").add_parser(
         "show",
         help="print the functions that encode and decode a message class",
@@ -32,14 +32,14 @@ def run(options: argparse.Namespace) -> int:
     from orbit_net.codec import source_of  # noqa: PLC0415 - other subcommands do not need the codec
 
     module_name, _, class_name = options.message.partition(":")
-    # As ``python -m`` does: the classes to look at are mostly those of the project that one stands in.
+    # Import from the working directory, as ``python -m`` does.
     sys.path.insert(0, str(Path.cwd()))
     try:
         cls = getattr(import_module(module_name), class_name)
     except (ImportError, ValueError) as error:
         return _fail(f"{module_name!r} cannot be imported: {error}")
     except AttributeError:
-        return _fail(f"{module_name} has no {class_name!r}")
+        return _fail(f"{module_name} has no attribute {class_name!r}")
     if not is_compilable(cls):
         return _fail(f"{options.message} is not a message class of betterproto2")
     print(source_of(cls), end="")

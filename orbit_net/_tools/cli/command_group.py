@@ -1,4 +1,4 @@
-"""``orbit-net`` with all its commands, by typer."""
+"""The typer application of ``orbit-net``, which imports each command only when it is used."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -23,13 +23,13 @@ def run(arguments: Sequence[str]) -> int:
         get_command(_application())(list(arguments), prog_name="orbit-net")
     except SystemExit as ending:
         return ending.code if isinstance(ending.code, int) else 0
-    except Exception as error:  # noqa: BLE001 - what is no mistake of the user or of a server is raised again
+    except Exception as error:  # noqa: BLE001 - report() re-raises internal errors
         return report(error)
     return 0
 
 
 def _application() -> typer.Typer:
-    # Without rich in the help: it would take as long to load as a probe may take in all, and examples are to be copied.
+    # Plain help: importing rich is slow, and its formatting makes the examples hard to copy.
     app = typer.Typer(cls=_CommandGroup, no_args_is_help=True, rich_markup_mode=None, help="Tools of orbit_net.")
     app.callback(context_settings={"help_option_names": ["-h", "--help"]})(_root)
     for name, command in COMMANDS.items():
@@ -38,7 +38,7 @@ def _application() -> typer.Typer:
 
 
 def _listed() -> None:
-    """Stand for a command that is not loaded."""
+    """Act as the placeholder of a command that is not loaded."""
 
 
 def _print_version(is_asked: bool) -> None:
@@ -53,23 +53,23 @@ def _root(
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version.")
     ] = False,
 ) -> None:
-    """Have the options of the whole."""
+    """Declare the global options."""
 
 
 class _CommandGroup(TyperGroup):
-    """Lists the commands by the table, and loads the one that is used, or completed."""
+    """Lists commands from the table, and imports one only to run or complete it."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, command, rest = super().resolve_command(ctx, args)
         if name in COMMANDS:
-            if COMMANDS[name].is_plain and not ctx.resilient_parsing:  # as it is while a shell asks
-                raise Failure(f"nothing may stand before the command {name}", COMMANDS[name].usage_status)
+            if COMMANDS[name].is_plain and not ctx.resilient_parsing:  # resilient_parsing: shell completion
+                raise Failure(f"no option may precede the command {name}", COMMANDS[name].usage_status)
             command = _outline(name) if COMMANDS[name].is_plain else _loaded(name)
         return name, command, rest
 
 
 class _Command(TyperCommand):
-    """Takes ``-plaintext`` for ``--plaintext``, which is what grpcurl calls its options."""
+    """Accepts grpcurl's single-dash spelling of long options, such as ``-plaintext``."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         names = {name for parameter in self.params for name in parameter.opts}
@@ -78,7 +78,7 @@ class _Command(TyperCommand):
 
 @cache
 def _loaded(name: str) -> Any:
-    """Return a command, made of its module."""
+    """Import a command's module and build its command."""
     module = import_module(COMMANDS[name].module)
     app: typer.Typer | None = getattr(module, "app", None)
     if app is not None:
@@ -94,7 +94,7 @@ def _loaded(name: str) -> Any:
 
 
 def _outline(name: str) -> Any:
-    """Return the options of a command of argparse: a shell asks for them, and nobody runs it."""
+    """Return a placeholder with the options of an argparse command, for shell completion only."""
     parameters = [
         Parameter(
             action.dest,
@@ -108,7 +108,7 @@ def _outline(name: str) -> Any:
     ]
 
     def run(**_: Any) -> None:
-        """Stand for the command."""
+        """Do nothing; completion never runs the command."""
 
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     run.__signature__ = Signature(parameters)  # type: ignore[attr-defined]

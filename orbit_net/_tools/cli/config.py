@@ -1,4 +1,4 @@
-"""``orbit-net config``: whether the configuration of a node is right, and what it comes to."""
+"""``orbit-net config``: validate a node's configuration, and show its effective values."""
 
 import json as json_format
 import os
@@ -25,15 +25,18 @@ _BARE = re.compile(r"[\w-]+", re.ASCII)
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The configuration of a node, in TOML.")]
 AnyFile = Annotated[
-    Path | None, typer.Argument(metavar="FILE", envvar=FILE_VARIABLE, show_default=False, help="The same.")
+    Path | None,
+    typer.Argument(
+        metavar="FILE", envvar=FILE_VARIABLE, show_default=False, help="The configuration of a node, in TOML."
+    ),
 ]
 
 
 @app.command()
 def check(file: File, *, json: Json = False) -> int:
-    """Say whether a configuration is right; all that is wrong with it at once, each with its line. Exit status 1 then.
+    """Validate a configuration. Prints every error with its line, and exits with 1 if there are any.
 
-    What the file leaves to the environment is taken from there. Certificates and keys are loaded too.
+    Environment variables are applied, and certificates and keys are loaded.
 
     Example::
 
@@ -48,7 +51,7 @@ def check(file: File, *, json: Json = False) -> int:
         mistakes = [{"key": one.key, "place": one.place, "text": one.text} for one in error.mistakes]
         print(json_format.dumps({"valid": False, "mistakes": mistakes}, indent=2))
         return 1
-    print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: right")
+    print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: valid")
     return 0
 
 
@@ -79,9 +82,9 @@ def _check_certificates(config: NodeConfig) -> None:
 
 @app.command()
 def show(file: AnyFile = None, *, json: Json = False) -> None:
-    """Print what holds for a node, and where each value comes from: a file, a variable, or the default.
+    """Print a node's effective configuration, and the source of each value: file, variable or default.
 
-    What is printed is a configuration again. Secrets are not shown.
+    The output is itself a valid configuration. Secrets are redacted.
 
     Example::
 
@@ -96,7 +99,7 @@ def show(file: AnyFile = None, *, json: Json = False) -> None:
         print(json_format.dumps(rows, indent=2))
     else:
         print("\n".join(_lines(settings.keys)))
-    NodeConfig.of(settings)  # for what it raises
+    NodeConfig.of(settings)  # raises if the configuration is invalid
 
 
 def _shown(key: Key, setting: Setting) -> Any:
@@ -108,9 +111,9 @@ def _plain(value: Any) -> Any:
 
 
 def _lines(settings: Mapping[str, Setting]) -> Iterator[str]:
-    """Yield a TOML file, in which each line says where it comes from."""
+    """Yield the lines of a TOML file, each with its source as a comment."""
     section = None
-    # A key without a section stands before all sections.
+    # TOML requires top-level keys before the first section.
     for name in sorted(settings, key=lambda name: name != PEERS):
         of, _, last = name.rpartition(".")
         if of != section and of:
@@ -124,7 +127,7 @@ def _lines(settings: Mapping[str, Setting]) -> Iterator[str]:
 
 
 def _toml(value: Any) -> str:
-    """Return a value as TOML has it."""
+    """Format a value as TOML."""
     if isinstance(value, dict):
         pairs = [f"{name if _BARE.fullmatch(name) else _toml(name)} = {_toml(inner)}" for name, inner in value.items()]
         return f"{{ {', '.join(pairs)} }}" if pairs else "{}"

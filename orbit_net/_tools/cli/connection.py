@@ -1,4 +1,4 @@
-"""How commands reach a server: the same options for all of them, spelled as grpcurl's."""
+"""The connection options that all commands share, named as in grpcurl."""
 
 import os
 import re
@@ -28,35 +28,33 @@ _MAX_HEADER_LIST: Final = 1_048_576
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionOptions:
-    """What a command is told of the connection and of its calls."""
+    """The command-line options for the connection and its calls."""
 
     plaintext: bool = option(False, "do not use TLS")
     insecure: bool = option(False, "do not check the server's certificate")
-    cacert: Path | None = option(None, "authorities to trust, PEM (default: the system's)", metavar="FILE")
-    cert: Path | None = option(None, "our certificate, PEM, for a server that asks for one", metavar="FILE")
+    cacert: Path | None = option(None, "CA certificates to trust, PEM (default: the system's)", metavar="FILE")
+    cert: Path | None = option(None, "client certificate for mutual TLS, PEM", metavar="FILE")
     key: Path | None = option(None, "the private key of --cert, PEM", metavar="FILE")
-    authority: str | None = option(None, "the name of the server, in calls and in TLS", metavar="NAME")
+    authority: str | None = option(None, "the :authority header, and the TLS server name", metavar="NAME")
     servername: str | None = option(None, "the name in the server's certificate", metavar="NAME")
     header: list[str] | None = option(
-        None, "to send with calls: 'name: value'; may be repeated", "-H", "--header", metavar="HEADER"
+        None, "request metadata, as 'name: value'; may be repeated", "-H", "--header", metavar="HEADER"
     )
-    expand_headers: bool = option(False, "replace ${NAME} in headers by the variable of the environment")
+    expand_headers: bool = option(False, "replace ${NAME} in headers with the environment variable")
     connect_timeout: float = option(10.0, "how long to wait for the connection (default: 10)", metavar="SECONDS")
-    max_time: float | None = option(None, "how long all may take", metavar="SECONDS")
-    max_msg_sz: int = option(4_194_304, "how large a received message may be (default: 4 MiB)", metavar="BYTES")
+    max_time: float | None = option(None, "timeout of the whole command", metavar="SECONDS")
+    max_msg_sz: int = option(4_194_304, "maximum size of a received message (default: 4 MiB)", metavar="BYTES")
 
     def __post_init__(self) -> None:
         for name in ("connect_timeout", "max_time"):
             seconds = getattr(self, name)
             if seconds is not None and not 0 < seconds < inf:
-                raise Failure(f"--{name.replace('_', '-')} is {seconds:g}; it must be some seconds", 2)
+                raise Failure(f"--{name.replace('_', '-')} is {seconds:g}; it must be a positive number of seconds", 2)
 
     def for_calls(self, headers: Iterable[str] | None = None) -> CallOptions:
-        """Return headers and the end of ``max_time``, which begins now, for ``Stub(channel, **options)``.
+        """Return the call options for ``Stub(channel, **options)``: the metadata, and a deadline ``max_time`` from now.
 
-        ``headers`` are some more, for these calls alone.
-
-        Raises :class:`Failure` for a header that is none.
+        ``headers`` are added to the common ones. Raises :class:`Failure` for an invalid header.
         """
         options: CallOptions = {"metadata": [self._pair(header) for header in (*(self.header or ()), *(headers or ()))]}
         if self.max_time is not None:
@@ -79,13 +77,13 @@ class ConnectionOptions:
 
 
 def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channel:
-    """Return a channel to ``target``, to be entered by ``async with``; ``more`` goes to :class:`Channel`.
+    """Return an unopened channel to ``target``. ``more`` is passed to :class:`Channel`.
 
-    Raises :class:`ConfigurationError` for options that contradict each other and for files that are not usable.
+    Raises :class:`ConfigurationError` for contradictory options and unusable files.
     """
-    patience = options.connect_timeout if options.max_time is None else min(options.connect_timeout, options.max_time)
+    timeout = options.connect_timeout if options.max_time is None else min(options.connect_timeout, options.max_time)
     settings = ChannelSettings(
-        connect_timeout=patience,
+        connect_timeout=timeout,
         max_receive_message=options.max_msg_sz,
         max_header_list=_MAX_HEADER_LIST,
         authority=options.authority,
@@ -94,7 +92,7 @@ def open_channel(target: str, options: ConnectionOptions, **more: Any) -> Channe
 
 
 async def connect(channel: Channel, *, status: int = 1) -> None:
-    """Wait until there is a connection; raises :class:`Failure`, with that exit status, if there is none."""
+    """Wait until the channel is connected. If that fails, raise :class:`Failure` with the exit status ``status``."""
     channel.connect()
     state = channel.state
     while state in (Connectivity.IDLE, Connectivity.CONNECTING):
@@ -109,7 +107,7 @@ def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Creden
     if options.plaintext or split_scheme(target)[0] == "http":
         for name in ("insecure", "cacert", "cert", "key", "servername"):
             if getattr(options, name):
-                raise ConfigurationError(f"--{name} is for TLS, and the connection is to be in plain text")
+                raise ConfigurationError(f"--{name} is a TLS option, but the connection is plaintext")
         return None
     config = TlsConfig(
         ca=options.cacert,
@@ -119,7 +117,7 @@ def _credentials(target: str, options: ConnectionOptions) -> "TlsConfig | Creden
     )
     if not options.insecure:
         return config
-    from orbit_net._tools.cli.insecure_tls import UncheckedCredentials  # noqa: PLC0415 - a probe in plain text has no time for it
+    from orbit_net._tools.cli.insecure_tls import UncheckedCredentials  # noqa: PLC0415 - slow import
 
     return UncheckedCredentials.for_client(config)
 

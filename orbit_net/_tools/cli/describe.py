@@ -1,4 +1,4 @@
-"""``orbit-net describe``."""
+"""``orbit-net describe``: print the .proto definition of a service, method, message, enum or field."""
 
 import json as json_format
 from functools import partial
@@ -19,15 +19,15 @@ def run(
     name: Name = None,
     *,
     msg_template: Annotated[
-        bool, typer.Option("--msg-template", help="Show the JSON of a message, too, to be filled in.")
+        bool, typer.Option("--msg-template", help="Also print a JSON template of a message.")
     ] = False,
     schema: SchemaOptions,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Show a service, a method, a message, an enum or a field as it stands in its .proto file; all services by default.
+    """Print the .proto definition of a service, method, message, enum or field; by default, of all services.
 
-    Comments are there where the descriptors have them: those of files do, those of a server mostly do not.
+    Comments appear if the descriptors have them, which is rare with server reflection.
 
     Example::
 
@@ -48,7 +48,7 @@ def run(
 
 
 async def _describe(schema: Schema, name: str | None, *, has_template: bool) -> list[tuple[Symbol, str | None]]:
-    """Return what there is to show, with the JSON of each message if it is asked for."""
+    """Return the symbols to print, each message with its JSON template if requested."""
     names = await schema.services() if name is None else [name.removeprefix(".").replace("/", ".")]
     symbols = [await schema.with_options(await schema.require(each)) for each in names]
     return [

@@ -1,4 +1,4 @@
-"""What commands print of an etcd's answers: as etcdctl does, or as its JSON."""
+"""Prints etcd responses in etcdctl's text or JSON format."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NAMES: Final = {
     "client_ur_ls": "clientURLs",
     "is_learner": "isLearner",
 }
-"""Fields that are called otherwise in the protocol than in Python."""
+"""The protocol's names of the fields that have another name in Python."""
 
 
 def print_json(message: Any) -> None:
@@ -44,7 +44,7 @@ def _plain(value: Any) -> Any:
     plain: dict[str, Any] = {}
     for field in fields(value):
         one = getattr(value, field.name)
-        if field.name.startswith("response_") and one is not None:  # which of several it is stands around it
+        if field.name.startswith("response_") and one is not None:  # etcdctl wraps the oneof's member
             return {"Response": {field.name: _plain(one)}}
         if one not in (None, 0, b"", "", []):
             plain[_NAMES.get(field.name, field.name)] = _plain(one)
@@ -58,14 +58,14 @@ def print_pairs(pairs: Iterable[KeyValue]) -> None:
 
 
 def print_pair(pair: KeyValue, *, key: bool = True) -> None:
-    """Print a value, with its key before it; of one that was read without its value, that is an empty line."""
+    """Print a key and its value on separate lines. With ``--keys-only`` the value line is empty."""
     if key:
         _print_bytes(pair.key)
     _print_bytes(pair.value)
 
 
 def _print_bytes(data: bytes) -> None:
-    if sys.stdout.isatty():  # where somebody else's value could be an order to the terminal
+    if sys.stdout.isatty():  # escape control characters, which could act on the terminal
         print(printable(data.decode("utf-8", "backslashreplace"), "\n\t"))
         return
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""How commands reach a cluster that speaks etcd's interface: one of ours, or an etcd."""
+"""Connects commands to a member, or the leader, of an etcd-compatible cluster."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 ClusterTarget = Annotated[
-    str, typer.Argument(metavar="TARGET", help="A member; or several, of which the first that answers.")
+    str, typer.Argument(metavar="TARGET", help="A member, or a comma-separated list to try in order.")
 ]
-"""The type of the parameter that names a cluster: targets with commas between."""
+"""The parameter type for a cluster's comma-separated targets."""
 
 
 @asynccontextmanager
 async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -> AsyncIterator[Channel]:
-    """Give a channel to the first of ``targets`` that can be reached; raises :class:`Failure` if none can."""
+    """Yield a channel to the first reachable one of ``targets``. Raises :class:`Failure` if there is none."""
     reasons = []
     for target in filter(None, targets.split(",")):
         async with open_channel(target, connection, **more) as channel:
@@ -49,7 +49,7 @@ async def members_of(channel: Channel, connection: ConnectionOptions) -> list[Me
 
 @asynccontextmanager
 async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterator[tuple[Channel, int]]:
-    """Give a channel to the leader of the cluster that ``channel`` leads to, and the leader's number."""
+    """Yield a channel to the cluster's leader, and the leader's member ID."""
     status = await MaintenanceStub(channel, **connection.for_calls()).status(StatusRequest())
     if not status.leader:
         raise Failure("the cluster has no leader now")
@@ -65,8 +65,9 @@ async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterat
 
 
 def find_member(members: list[Member], name: str) -> Member:
-    """Return the member with a name, or with a number as it is printed; raises :class:`Failure` if there is none."""
+    """Return the member with this name or hexadecimal ID. Raises :class:`Failure` if there is none."""
     for member in members:
         if name in (member.name, f"{member.id:x}"):
             return member
-    raise Failure(f"there is no member {name!r}, but {', '.join(f'{one.name} ({one.id:x})' for one in members)}")
+    known = ", ".join(f"{one.name} ({one.id:x})" for one in members)
+    raise Failure(f"there is no member {name!r}; the members are {known}")

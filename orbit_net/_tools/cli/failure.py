@@ -1,4 +1,4 @@
-"""What a command that does not succeed says: lines on standard error for its user, and an exit status for scripts."""
+"""Turns a command's errors into messages on standard error and an exit status."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 RPC_STATUS: Final = 64
-"""Added to the status of a call that failed to make the exit status, as grpcurl does."""
+"""A failed call exits with this plus its gRPC status code, as in grpcurl."""
 
 
 class Failure(Exception):
@@ -25,7 +25,7 @@ class Failure(Exception):
 
 
 def report(error: Exception) -> int:
-    """Print what has ended a command, and return the exit status; an error of the program itself is raised again."""
+    """Print a command's error and return the exit status. Unexpected exceptions are re-raised."""
     while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     if isinstance(error, RpcError):
@@ -41,7 +41,7 @@ def report(error: Exception) -> int:
 
 
 def status_lines(error: RpcError, details: Iterable[str]) -> Iterable[str]:
-    """Yield what is shown of the status of a failed call, as grpcurl does."""
+    """Yield the lines that describe a failed call, in grpcurl's format."""
     yield "ERROR:"
     yield f"  Code: {error.status.name.title().replace('_', '')}"
     yield f"  Message: {_indented(error.message or '')}"
@@ -59,7 +59,7 @@ def _indented(text: str) -> str:
 
 
 def print_lines(lines: Iterable[str]) -> None:
-    """Print on standard error, behind what standard output was given before."""
+    """Print to standard error, after flushing standard output."""
     sys.stdout.flush()
     for line in lines:
         print(printable(line, "\t\n"), file=sys.stderr)

@@ -1,4 +1,4 @@
-"""Numbers as people read them on a screen: short, with their unit, and never more exact than they are."""
+"""Formats latencies, ages, rates and counts for display."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import math
 from typing import Final
 
 ABSENT: Final = "–"
-"""Stands for a number that is not known."""
+"""The placeholder for an unknown value."""
 
 _UNITS: Final = ((1.0, "s"), (1e-3, "ms"), (1e-6, "µs"))
 
 
 def _digits(value: float) -> str:
-    """Return a number with three digits that count."""
+    """Format a number with three significant digits."""
     if value >= 99.95:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 9.995 else f"{value:.2f}"
@@ -28,7 +28,7 @@ def latency(seconds: float | None) -> str:
 
 
 def age(seconds: float | None) -> str:
-    """Return how long something is ago, as ``12 s``, ``3 min 20 s`` or ``2 d 4 h``."""
+    """Format an age, such as ``12 s``, ``3 min 20 s`` or ``2 d 4 h``."""
     if seconds is None or not math.isfinite(seconds):
         return ABSENT
     whole = max(0, int(seconds))
@@ -39,12 +39,12 @@ def age(seconds: float | None) -> str:
 
 
 def rate(a_second: float | None) -> str:
-    """Return how often something happens in a second."""
+    """Format a rate per second."""
     if a_second is None or not math.isfinite(a_second):
         return ABSENT
     return "0" if a_second == 0 else _digits(a_second)
 
 
 def count(number: int | None) -> str:
-    """Return a number of things."""
+    """Format a count with thousands separators."""
     return ABSENT if number is None else f"{number:,}"

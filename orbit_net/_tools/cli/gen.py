@@ -1,4 +1,4 @@
-"""``orbit-net gen``: from ``.proto`` files to Python."""
+"""``orbit-net gen``: generate Python code from ``.proto`` files."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _folder(given: str) -> Path:
-    if not given:  # which would be the working directory: mostly, some variable was not set
+    if not given:  # it would mean the working directory, and is usually an unset variable
         raise argparse.ArgumentTypeError("the name of the folder is empty")
     return Path(given)
 
@@ -93,7 +93,7 @@ def run(options: argparse.Namespace) -> int:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)
     except OSError as error:
         place = "" if error.filename is None else f" ({error.filename})"
-        text = f"--out {options.out} is no folder that can be written to: {error.strerror}{place}"
+        text = f"cannot write to --out {options.out}: {error.strerror}{place}"
         return _report([f"orbit-net gen: {text}"])
 
 
@@ -106,7 +106,7 @@ def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
 
 def _state(path: Path, is_wanted: bool) -> str:
     if not is_wanted:
-        return "no proto gives it any more"
+        return "stale: no proto generates it"
     return "out of date" if path.exists() else "missing"
 
 
@@ -119,12 +119,12 @@ def _write(files: Mapping[str, str], options: argparse.Namespace) -> int:
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
     for name in stale_files(files, options.out):
-        _report([f"{options.out / name}: no proto of this run gives it; --prune removes it"])
+        _report([f"{options.out / name}: stale: no proto of this run generates it; --prune removes it"])
     return 0
 
 
 def _report(lines: Iterable[str]) -> int:
-    """Print what there is to say on standard error, and return the exit status: 0 if that is nothing."""
+    """Print lines on standard error. Return the exit status: 1 if there were any."""
     status = 0
     for line in lines:
         print(printable(line), file=sys.stderr)

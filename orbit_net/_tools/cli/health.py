@@ -1,4 +1,4 @@
-"""``orbit-net health``: with the exit status of grpc_health_probe, for those who have it in their manifests."""
+"""``orbit-net health``: a gRPC health probe with the exit statuses of grpc_health_probe."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ _STATUSES: Final = ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")
 
 
 _DESCRIPTION: Final = """\
-Ask a server whether it serves (grpc.health.v1), as a probe of a container does.
+Check a server's health (grpc.health.v1), for example as a container probe.
 """
 _EXAMPLES: Final = """\
-The exit status is 0 if it does, 1 for a mistake in the arguments, 2 without a
-connection, 3 if it gives no answer, and 4 if it does not serve. With --watch
-and --max-time it is that of the last answer.
+The exit status is 0 for SERVING, 1 for a usage error, 2 if the connection
+fails, 3 if the call fails, and 4 for any other health status. With --watch
+and --max-time it follows the last response.
 
 examples:
   orbit-net health --plaintext localhost:50051
@@ -45,7 +45,7 @@ examples:
 
 
 class _HealthStub(Stub):
-    """``grpc.health.v1.Health``, whose messages are bytes: loading their classes would take longer than the call."""
+    """A ``grpc.health.v1.Health`` stub on raw bytes: importing the message classes would take longer than the call."""
 
     def check(self, service: str) -> UnaryCall[bytes]:
         return self._unary_unary(f"/{_SERVICE}/Check", _request(service), bytes)
@@ -64,9 +64,9 @@ def add_to(commands: _SubParsersAction[ArgumentParser]) -> None:
         formatter_class=RawDescriptionHelpFormatter,
     )
     parser.add_argument("target", metavar="TARGET", help="host:port, unix:/path, http://host, https://host, …")
-    parser.add_argument("--service", default="", help="the service to ask about (default: the server as a whole)")
-    parser.add_argument("--watch", action="store_true", help="stay, and print each change")
-    parser.add_argument("--json", action="store_true", help="print JSON, one line for each answer")
+    parser.add_argument("--service", default="", help="the service to check (default: the server as a whole)")
+    parser.add_argument("--watch", action="store_true", help="keep running, and print each change")
+    parser.add_argument("--json", action="store_true", help="print JSON, one line per response")
     add_options(parser, ConnectionOptions)
     parser.set_defaults(run=run)
 
@@ -107,14 +107,14 @@ def _unanswered(error: RpcError, service: str) -> Failure:
     if error.status is Status.UNIMPLEMENTED:
         return Failure(f"the server has no service {_SERVICE}", _NOT_ANSWERED)
     if error.status is Status.NOT_FOUND:
-        return Failure(f"the server knows nothing of the health of {service!r}", _NOT_ANSWERED)
-    return Failure(f"the server does not tell its health: {error}", _NOT_ANSWERED)
+        return Failure(f"the server has no health status for the service {service!r}", _NOT_ANSWERED)
+    return Failure(f"the health check failed: {error}", _NOT_ANSWERED)
 
 
 def _print(reply: bytes, service: str, json: bool) -> int:
     status = _status(reply)
     if json:
-        from json import dumps  # noqa: PLC0415 - a probe in plain text has no time for it
+        from json import dumps  # noqa: PLC0415 - keeps start-up fast
 
         print(dumps({"service": service, "status": status}), flush=True)
     else:
@@ -126,12 +126,12 @@ def _request(service: str) -> bytes:
     """Return a HealthCheckRequest, whose field 1 is the name."""
     name = service.encode()
     if len(name) >= 1 << 14:
-        raise Failure(f"no service has a name of {len(name)} characters", 1)
+        raise Failure(f"the service name is too long ({len(name)} bytes)", 1)
     length = bytes([len(name)]) if len(name) < 128 else bytes([len(name) & 127 | 128, len(name) >> 7])
     return b"\x0a" + length + name if name else b""
 
 
 def _status(reply: bytes) -> str:
-    """Return the name of the status, field 1 of a HealthCheckResponse: all there is in one, of one byte."""
+    """Decode a HealthCheckResponse, whose only field is the one-byte status, and return the status name."""
     number = reply[1] if len(reply) == 2 and reply[0] == 8 else 0 if not reply else -1
     return _STATUSES[number] if 0 <= number < len(_STATUSES) else f"unknown, {reply.hex()}"

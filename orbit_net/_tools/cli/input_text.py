@@ -1,4 +1,4 @@
-"""Text that somebody is still writing: at a terminal, in a pipe, or in a file."""
+"""Reads text incrementally from a terminal, pipe or file without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ _PIECE = 65_536
 
 
 class InputText:
-    """Yields what can be read from a file descriptor, piece by piece, as soon as it is there.
+    """An async iterator over the text of a file descriptor, which yields each chunk as soon as it is available.
 
-    A thread reads, one piece ahead at most, and nobody waits for its end: what comes from a terminal comes when its
-    user likes, and the command may be done before. ``name`` is what errors call the file. Raises :class:`Failure` for
-    what is not UTF-8 or cannot be read.
+    A daemon thread reads at most one chunk ahead. It is never joined, because a terminal read may outlast the command.
+    ``name`` identifies the file in errors. Raises :class:`Failure` for read errors and invalid UTF-8.
     """
 
     def __init__(self, file: int, name: str) -> None:
@@ -44,7 +43,7 @@ class InputText:
         if self._has_ended:
             raise StopAsyncIteration
         if self._thread is None:
-            # The buffers of sys.stdin have a lock, which a thread that is left behind would not give back.
+            # It uses os.read: a daemon thread blocked in sys.stdin would keep the buffer's lock at exit.
             self._thread = Thread(target=self._read, args=[loop_caller()], name=f"reads {self._name}", daemon=True)
             self._thread.start()
         self._arrived = anyio.Event()

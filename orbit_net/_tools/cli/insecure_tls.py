@@ -1,4 +1,4 @@
-"""TLS with whoever answers."""
+"""TLS without certificate verification, for the ``--insecure`` option."""
 
 import ssl
 
@@ -6,7 +6,7 @@ from orbit_net._rpc.transport.credentials import Credentials
 
 
 class UncheckedCredentials(Credentials):
-    """Trusts every server. Only a person at a terminal can ask for it: the library itself has no such switch."""
+    """Accepts any server certificate. Only the command line offers this; the library has no such switch."""
 
     def _build(self) -> ssl.SSLContext:
         context = super()._build()

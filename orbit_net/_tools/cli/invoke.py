@@ -1,4 +1,4 @@
-"""``orbit-net invoke``: one method of one actor, wherever it lives."""
+"""``orbit-net invoke``: invoke a method of an actor through any node of the cluster."""
 
 import json as json_format
 from collections.abc import AsyncIterator
@@ -47,7 +47,7 @@ _NOTICE_AFTER = 2.0
 def run(
     target: Target,
     actor: Annotated[str, typer.Argument(metavar="TYPE/KEY", help="The actor; TYPE alone for one without a key.")],
-    method: Annotated[str, typer.Argument(metavar="METHOD", help="What it is to do.")],
+    method: Annotated[str, typer.Argument(metavar="METHOD", help="The method to invoke.")],
     connection: ConnectionOptions,
     arguments: Annotated[
         str, typer.Argument(metavar="JSON", help="The arguments: an object or an array, @FILE, or - to read them.")
@@ -55,9 +55,9 @@ def run(
     *,
     json: Json = False,
 ) -> None:
-    """Have an actor run a method, and print the value as JSON. Any node of the cluster will do as TARGET.
+    """Invoke a method of an actor, and print the result as JSON. TARGET is any node of the cluster.
 
-    The method is asked once: after an error it may have run. With --json the value stands in one line.
+    The invocation is not retried: after an error, the method may have run. With --json the result is one line.
 
     Example::
 
@@ -71,7 +71,7 @@ def run(
     except ConfigurationError as error:
         raise Failure(str(error), 2) from None
     except ValueError as error:
-        raise Failure(f"the arguments {shown(text, _SHOWN)} are no JSON: {error}", 2) from None
+        raise Failure(f"the arguments {shown(text, _SHOWN)} are not valid JSON: {error}", 2) from None
     if not isinstance(given, dict | list):
         text = text.strip() if len(text) <= _SHOWN else f"{text[:_SHOWN].strip()}…"
         raise Failure(f"the arguments are {text}; they must be an object or an array: '[{text}]'", 2)
@@ -85,7 +85,7 @@ async def _read(source: str) -> str:
 
 
 async def _ask(target: str, connection: ConnectionOptions, invocation: Invocation, result: str) -> Content:
-    """Return the answer of the node, which has sent the question on if the actor is elsewhere."""
+    """Send the invocation to the node, which forwards it if the actor is elsewhere, and return the response."""
     async with open_channel(target, connection) as channel:
         async with _waiting_for(f"a connection to {channel.target}"):
             await connect(channel)
@@ -97,7 +97,7 @@ async def _ask(target: str, connection: ConnectionOptions, invocation: Invocatio
             async for answer in stream:
                 if answer.message_id == _NUMBER:
                     return MessageConverter.from_proto(answer).content
-    raise ConnectionLost(f"{node} has ended the stream without an answer")
+    raise ConnectionLost(f"{node} ended the stream without a response")
 
 
 @asynccontextmanager
@@ -126,9 +126,9 @@ def _value(answer: Content) -> Any:
             try:
                 return read_json(value)
             except ValueError as error:
-                raise Failure(f"the value is no JSON: {error}") from None
+                raise Failure(f"the result is not valid JSON: {error}") from None
         case InvocationFailure(description):
             raise Failure(description)
         case Undelivered(description):
-            raise Failure(f"it did not reach the actor: {description}")
-    raise Failure(f"the answer was a {type(answer).__name__}")
+            raise Failure(f"the invocation did not reach the actor: {description}")
+    raise Failure(f"unexpected response of the type {type(answer).__name__}")

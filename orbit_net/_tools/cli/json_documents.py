@@ -1,4 +1,4 @@
-"""JSON documents one after the other, on lines of their own or not, out of text that comes in pieces."""
+"""Splits a stream of text chunks into consecutive JSON documents."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ _WORD: Final = re.compile(r'[^ \t\r\n"\[\]{}]+')
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A piece of text, and where it begins in the whole: both count from 1."""
+    """The text of one document, and the line and column (from 1) at which it starts in the input."""
 
     text: str
     line: int = 1
     column: int = 1
 
     def place(self, at: int) -> tuple[int, int]:
-        """Return line and column, in the whole, of the character ``at`` of the text."""
+        """Return the input line and column of the character at index ``at``."""
         before = self.text[:at]
         lines = before.count("\n")
         return self.line + lines, (len(before) - before.rfind("\n") if lines else self.column + at)
 
 
 class JsonDocuments:
-    """Splits text where a document ends; what is not JSON stays in one piece, for the parser to say what is wrong."""
+    """Finds the boundaries of JSON documents. Invalid JSON is kept in one piece, so that the parser reports it."""
 
     def __init__(self) -> None:
         self._text = ""
-        self._at = 0  # what is before it has been looked at
+        self._at = 0  # the text before this index has been scanned
         self._depth = 0
         self._is_in_text = False
         self._line = self._column = 1
 
     def feed(self, text: str, *, is_last: bool = False) -> Iterator[Document]:
-        """Yield the documents that end in ``text``; with ``is_last`` also what is left, whole or not."""
+        """Yield the documents that end in ``text``; with ``is_last``, also any incomplete remainder."""
         self._text += text
         while self._find_end(is_last=is_last):
             yield self._cut()
@@ -51,7 +51,7 @@ class JsonDocuments:
             yield self._cut()
 
     def _find_end(self, *, is_last: bool) -> bool:
-        """Go on until a document ends before ``_at``, or the text does."""
+        """Advance ``_at`` to the end of a document or of the text, and return whether a document ended."""
         if not self._at:
             self._drop(_BLANK.match(self._text).end())  # type: ignore[union-attr]  # it always matches
             if not self._text:

@@ -1,4 +1,4 @@
-"""``orbit-net kv``: the keys of a cluster."""
+"""``orbit-net kv``: read, write and watch keys in the cluster's key space or in etcd, like etcdctl."""
 
 import sys
 from dataclasses import dataclass
@@ -32,21 +32,21 @@ from orbit_net.proto.etcdserverpb import (
 )
 from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
 
-app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of a cluster of ours, or of an etcd.")
+app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of a cluster or of etcd.")
 
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
 """The type of the parameter ``name``; the connection has a ``key`` of its own."""
 
 
 class Order(StrEnum):
-    """Which way keys are sorted."""
+    """The sort order of keys."""
 
     ASCEND = "ascend"
     DESCEND = "descend"
 
 
 class SortBy(StrEnum):
-    """What keys are sorted by."""
+    """The field that keys are sorted by."""
 
     KEY = "key"
     VERSION = "version"
@@ -60,7 +60,7 @@ _TARGETS = dict(zip(SortBy, RangeRequestSortTarget, strict=True))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RangeOptions:
-    """Which keys are meant."""
+    """The options that select a key range."""
 
     prefix: bool = option(False, "all keys that begin with KEY")
     from_key: bool = option(False, "all keys from KEY on")
@@ -77,16 +77,16 @@ class RangeOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
-    """What is read of the keys, and how it is shown."""
+    """The options of ``kv get``."""
 
-    rev: int = option(0, "as they were at this revision", metavar="REVISION")
-    limit: int = option(0, "so many at most", metavar="NUMBER")
+    rev: int = option(0, "read the keys at this revision", metavar="REVISION")
+    limit: int = option(0, "maximum number of keys", metavar="NUMBER")
     order: Order | None = option(None, "ascend or descend", metavar="ORDER")
     sort_by: SortBy = option(SortBy.KEY, "key, version, create, modify or value", metavar="WHAT")
-    serializable: bool = option(False, "what this member has, without asking the others")
-    keys_only: bool = option(False, "without the values")
-    print_value_only: bool = option(False, "without the keys")
-    count_only: bool = option(False, "how many there are, and no more")
+    serializable: bool = option(False, "serializable read from this member only, which may be stale")
+    keys_only: bool = option(False, "print only the keys")
+    print_value_only: bool = option(False, "print only the values")
+    count_only: bool = option(False, "print only the number of keys")
 
 
 @app.command()
@@ -131,10 +131,10 @@ def get(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteOptions:
-    """What is written beside the value."""
+    """The options of ``kv put``."""
 
-    lease: str | None = option(None, "the number of the lease that the key ends with", metavar="HEX")
-    prev_kv: bool = option(False, "print the key as it was")
+    lease: str | None = option(None, "the ID of the lease to attach the key to", metavar="HEX")
+    prev_kv: bool = option(False, "print the previous key and value")
     ignore_value: bool = option(False, "keep the value")
     ignore_lease: bool = option(False, "keep the lease")
 
@@ -149,7 +149,7 @@ def put(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Write a key; without VALUE, it is what standard input has.
+    """Write a key. Without VALUE, the value is read from standard input.
 
     Example::
 
@@ -162,7 +162,7 @@ def put(
     try:
         lease = int(writing.lease or "0", 16)
     except ValueError:
-        raise Failure(f"--lease is hexadecimal, and not {writing.lease!r}", 2) from None
+        raise Failure(f"--lease must be hexadecimal, not {writing.lease!r}", 2) from None
     request = PutRequest(
         key=name.encode(),
         value=data,
@@ -181,7 +181,7 @@ def delete(
     name: Key,
     *,
     span: RangeOptions,
-    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="print the keys as they were")] = False,
+    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="print the deleted keys and values")] = False,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
@@ -199,10 +199,10 @@ def delete(
 
 @app.command()
 def txn(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = False) -> None:
-    """Do several things in one step, if conditions hold.
+    r"""Run a transaction: several operations, atomically, depending on conditions.
 
-    Standard input has the conditions, an empty line, what is done if all of them hold, an empty line, and what is done
-    otherwise. The exit status is 0 in both cases.
+    Standard input has three blocks separated by empty lines: the conditions, the operations if all hold, and the
+    operations otherwise. The exit status is 0 in both cases.
 
     Example::
 
@@ -229,12 +229,12 @@ def watch(
     name: Key,
     *,
     span: RangeOptions,
-    rev: Annotated[int, typer.Option(metavar="REVISION", help="begin with what happened then", show_default=False)] = 0,
-    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="print the keys as they were, too")] = False,
+    rev: Annotated[int, typer.Option(metavar="REVISION", help="start at this revision", show_default=False)] = 0,
+    prev_kv: Annotated[bool, typer.Option("--prev-kv", help="also print the previous values")] = False,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Print what happens to keys, until interrupted.
+    """Print changes to keys until interrupted.
 
     Example::
 
@@ -253,20 +253,20 @@ async def _ask(method: str, target: str, request: Any, connection: ConnectionOpt
 async def _watch(target: str, wanted: WatchCreateRequest, connection: ConnectionOptions, json: bool) -> None:
     async with any_member(target, connection) as channel:
         options = connection.for_calls()
-        # Else the watch of a member that has lost the others would be silent.
+        # Without this, a watch on a partitioned member would stay silent instead of failing.
         options["metadata"] = [*(options["metadata"] or ()), ("hasleader", "true")]
         async with WatchStub(channel, **options).watch() as stream:
             await stream.send_message(WatchRequest(create_request=wanted))
-            async for news in stream:
-                if news.canceled:
-                    forgotten = f"what happened before revision {news.compact_revision} is forgotten"
-                    raise Failure(news.cancel_reason or forgotten)
-                if news.events:
-                    print_json(news) if json else _print_news(news)
+            async for response in stream:
+                if response.canceled:
+                    compacted = f"the history before revision {response.compact_revision} has been compacted"
+                    raise Failure(response.cancel_reason or compacted)
+                if response.events:
+                    print_json(response) if json else _print_events(response)
 
 
-def _print_news(news: WatchResponse) -> None:
-    for event in news.events:
+def _print_events(response: WatchResponse) -> None:
+    for event in response.events:
         print(event.type.name)
         print_pairs(pair for pair in (event.prev_kv, event.kv) if pair is not None)
 

@@ -1,4 +1,4 @@
-"""``orbit-net list``."""
+"""``orbit-net list``: list the services of a server, or the methods of a service."""
 
 import json as json_format
 
@@ -40,5 +40,5 @@ async def _names(schema: Schema, service: str | None) -> list[str]:
         return list(await schema.services())
     found = await schema.require(service)
     if found.kind != "a service":
-        raise Failure(f"{service} is {found.kind}, and no service")
+        raise Failure(f"{service} is {found.kind}, not a service")
     return sorted(f"{service}.{method.name}" for method in found.proto.method)

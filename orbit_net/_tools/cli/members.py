@@ -1,4 +1,4 @@
-"""``orbit-net members``: who belongs to a cluster."""
+"""``orbit-net members``: list and change the membership of a cluster, and recover from lost members."""
 
 import json as json_format
 from pathlib import Path
@@ -30,7 +30,7 @@ from orbit_net.proto.etcdserverpb.services import ClusterStub
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="List the members of a cluster of ours, or of an etcd; add and remove some; recover from their loss.",
+    help="List, add and remove the members of a cluster or of etcd, and recover from their loss.",
 )
 
 LossBackup = Annotated[
@@ -40,8 +40,7 @@ LossBackup = Annotated[
 
 @app.command("list")
 def show(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = False) -> None:
-    """Print the number of each member, whether it has begun, its name, where others and clients reach it, and whether
-    it is a learner.
+    """Print each member's ID, state, name, peer URLs and client URLs, and whether it is a learner.
 
     Example::
 
@@ -66,16 +65,16 @@ async def _list(target: str, connection: ConnectionOptions) -> MemberListRespons
 @app.command()
 def add(
     target: ClusterTarget,
-    url: Annotated[str, typer.Argument(metavar="URL", help="where the others reach it: http://host:port")],
+    url: Annotated[str, typer.Argument(metavar="URL", help="the new member's peer URL: http://host:port")],
     *,
-    learner: Annotated[bool, typer.Option("--learner", help="give it no vote")] = False,
+    learner: Annotated[bool, typer.Option("--learner", help="add it as a non-voting learner")] = False,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
     """Add a member.
 
-    A node of ours runs already, without members; it has its vote when it has caught up, and this waits for that. An
-    etcd is started afterwards.
+    Start an orbit_net node first, with node.joins = true. This command waits until it has caught up and become a voter.
+    An etcd member is started after this command.
 
     Example::
 
@@ -96,7 +95,7 @@ async def _add(target: str, request: MemberAddRequest, connection: ConnectionOpt
 @app.command()
 def remove(
     target: ClusterTarget,
-    member: Annotated[str, typer.Argument(metavar="MEMBER", help="its name, or its number as it is listed")],
+    member: Annotated[str, typer.Argument(metavar="MEMBER", help="the member's name or hexadecimal ID")],
     *,
     to: Annotated[
         str | None, typer.Option(metavar="NAME", help="the node that gets its state (default: one with the least)")
@@ -131,7 +130,7 @@ def remove(
 async def _remove(
     target: str, name: str, removal: Removal, connection: ConnectionOptions
 ) -> tuple[int, MemberRemoveResponse] | None:
-    """Return the number of the member and Raft's response; None if only its state had to move."""
+    """Return the member's ID and Raft's response; None if only its state had to move."""
     async with any_member(target, connection) as channel:
         homes = await homes_of(channel, connection)
         members = await members_of(channel, connection) if homes is None or homes.keyspace else []
@@ -143,7 +142,7 @@ async def _remove(
             if all(member.name != name for member in members) and (homes.view.shards_on(node) or not members):
                 return None
         elif homes is not None and not members:
-            raise Failure(f"there is no node {name!r}, but {names(homes.addresses)}")
+            raise Failure(f"there is no node {name!r}; the nodes are {names(homes.addresses)}")
         member = find_member(members, name)
         stub = ClusterStub(channel, **connection.for_calls())
         return member.id, await stub.member_remove(MemberRemoveRequest(id=member.id))

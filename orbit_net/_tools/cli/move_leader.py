@@ -1,4 +1,4 @@
-"""``orbit-net move-leader``."""
+"""``orbit-net move-leader``: transfer Raft leadership to another member."""
 
 from typing import Annotated
 
@@ -15,14 +15,14 @@ from orbit_net.proto.etcdserverpb.services import MaintenanceStub
 
 def run(
     target: ClusterTarget,
-    member: Annotated[str, typer.Argument(metavar="MEMBER", help="its name, or its number as it is listed")],
+    member: Annotated[str, typer.Argument(metavar="MEMBER", help="the member's name or hexadecimal ID")],
     *,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Have the leader of a cluster hand over to another member, before it is restarted for instance.
+    """Transfer Raft leadership to another member, for example before restarting the leader.
 
-    TARGET is any member: the leader is found.
+    TARGET is any member; the command finds the leader.
 
     Example::
 

@@ -1,6 +1,6 @@
-"""Options that are declared once, as fields of a dataclass, for typer and for argparse.
+"""Command-line options declared once, as dataclass fields, for both typer and argparse.
 
-typer takes as long to load as a probe may take in all, so the commands for containers do without it.
+The commands that containers run as probes use argparse, because typer is slow to import.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ _VALUES: Final[dict[Any, dict[str, Any]]] = {
     Path | None: {"type": Path},
     list[str] | None: {"action": "append"},
 }
-"""What argparse is told of the type of a field."""
+"""The argparse keywords for each field type."""
 
 
 def option(default: Any, about: str, *names: str, metavar: str | None = None) -> Any:
-    """Return a field for an option with that help text, called as the field unless ``names`` says else."""
+    """Return a dataclass field for an option with the help text ``about``. ``names`` default to the field's name."""
     return field(default=default, metadata={"help": about, "names": names, "metavar": metavar})
 
 
 def names_of(name: str, metadata: Any) -> Sequence[str]:
-    """Return what a user writes for the option of a field."""
+    """Return the command-line spellings of a field's option."""
     names: Sequence[str] = metadata["names"] or (f"--{name.replace('_', '-')}",)
     return names
 
@@ -52,5 +52,5 @@ def add_options(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
 
 
 def options_in(given: argparse.Namespace, kind: type[Kind]) -> Kind:
-    """Return the dataclass with what argparse has read."""
+    """Build the dataclass from argparse's result."""
     return kind(**{one.name: getattr(given, one.name) for one in fields(kind)})  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""What the functions of commands declare, and what typer is told of it."""
+"""Parameter types shared by the commands, and the adaptation of command functions to typer."""
 
 import inspect
 import re
@@ -18,18 +18,19 @@ Target = Annotated[str, typer.Argument(metavar="TARGET", help="host:port, unix:/
 Json = Annotated[bool, typer.Option("--json", help="Print JSON: one document, or one line for each of many.")]
 """The type of the parameter ``json`` that every command has."""
 
-MaybeTarget = Annotated[str | None, typer.Argument(metavar="TARGET", help="A server; not where files are named.")]
+MaybeTarget = Annotated[
+    str | None, typer.Argument(metavar="TARGET", help="A server; omit it with --proto or --protoset.")
+]
 Name = Annotated[str | None, typer.Argument(metavar="NAME", help="A full name, as package.Service.")]
-"""The types of the parameters of commands that ask a server or files."""
+"""The parameter types of commands that read descriptors from a server or from files."""
 
 _EXAMPLE = re.compile(r"::\n\n(?= )")
 
 
 def flat(body: Callable[..., Any]) -> Callable[..., None]:
-    """Return the function of a command as typer takes it.
+    """Wrap a command's function for typer.
 
-    A parameter that is a dataclass becomes the parameters that make one; the status that ``body`` returns ends the
-    process.
+    Each dataclass parameter is expanded into one option per field, and the return value becomes the exit status.
     """
     groups: dict[str, type[Any]] = {}
     parameters: list[inspect.Parameter] = []
@@ -46,7 +47,7 @@ def flat(body: Callable[..., Any]) -> Callable[..., None]:
         for name, kind in groups.items():
             values[name] = kind(**{field.name: values.pop(field.name) for field in fields(kind)})
         status = body(**values)
-        sys.stdout.flush()  # here, where a reader that has gone away is no error
+        sys.stdout.flush()  # flush here, where a broken pipe is handled
         if status:
             raise typer.Exit(status)
 
@@ -60,7 +61,7 @@ def _parameters_of(kind: type[Any]) -> Iterable[inspect.Parameter]:
     parameters = inspect.signature(kind, eval_str=True).parameters
     for field in fields(kind):
         names, about = names_of(field.name, field.metadata), field.metadata["help"]
-        about = f"{about[0].upper()}{about[1:]}."  # as typer writes its own; argparse has it the other way
+        about = f"{about[0].upper()}{about[1:]}."  # typer's style is a sentence; argparse's is not
         declared = typer.Option(*names, help=about, metavar=field.metadata["metavar"], show_default=False)
         parameter = parameters[field.name]
         yield parameter.replace(annotation=Annotated[parameter.annotation, declared])

@@ -1,4 +1,4 @@
-"""The commands that work without the extra ``cli``."""
+"""The argparse entry point for the commands that work without the extra ``cli``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run one of them and return its exit status; raises SystemExit for arguments that make no sense, and for help."""
+    """Run a command and return its exit status. Raises SystemExit for usage errors and for ``--help``."""
     named = COMMANDS.get(arguments[0]) if arguments else None
     parser = argparse.ArgumentParser(prog="orbit-net", description="Tools of orbit_net.", epilog=_others())
     parser.add_argument("--version", action="version", version=f"orbit-net {orbit_net.__version__}")
@@ -32,22 +32,22 @@ def run(arguments: Sequence[str]) -> int:
         raise SystemExit(named.usage_status if named and ending.code == 2 else ending.code) from None
     try:
         status: int = options.run(options)
-        sys.stdout.flush()  # here, where a reader that has gone away is no error
+        sys.stdout.flush()  # flush here, where a broken pipe is handled
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for what Python still wants to flush
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # so that the flush at exit does not fail
         return 1
-    except Exception as error:  # noqa: BLE001 - what is no mistake of the user or of a server is raised again
+    except Exception as error:  # noqa: BLE001 - report() re-raises internal errors
         return report(error)
     return status
 
 
 def options_of(name: str) -> list[argparse.Action]:
-    """Return the options of one of them, but for those of all."""
+    """Return a command's options, without ``--help``."""
     commands = argparse.ArgumentParser().add_subparsers()
     import_module(COMMANDS[name].module).add_to(commands)
-    actions = commands.choices[name]._actions  # noqa: SLF001 - argparse tells them in no other way
+    actions = commands.choices[name]._actions  # noqa: SLF001 - argparse has no public accessor
     return [action for action in actions if action.option_strings and action.dest != "help"]
 
 

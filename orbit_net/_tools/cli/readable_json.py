@@ -1,4 +1,4 @@
-"""JSON for people: letters of all languages as they are, and nothing that acts on a terminal."""
+"""JSON output that keeps non-ASCII text readable but escapes terminal control characters."""
 
 from __future__ import annotations
 

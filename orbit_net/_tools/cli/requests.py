@@ -1,4 +1,4 @@
-"""The requests of a call, as its user gives them."""
+"""Reads a call's request messages from an argument, a file or standard input."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ _STANDARD_INPUT: Final = 0
 
 
 async def requests_in(data: str | None, kind: Any, form: MessageFormat) -> AsyncGenerator[Any, None]:
-    """Yield the messages of a class in ``data``, each as soon as its text is there.
+    """Yield the messages of the class ``kind`` in ``data``, each as soon as its text is complete.
 
-    It is the text itself, ``@FILE``, or ``-`` (or ``@``, as with grpcurl) for standard input; None has no messages.
+    ``data`` is literal text, ``@FILE``, or ``-`` (or ``@``, as in grpcurl) for standard input. None yields nothing.
     """
     if data is None:
         return
     documents = form.split()
     if not names_input(data):
         data = argument_text(data)
-        # All of them first: what is wrong with the last one is known before anything is sent.
+        # Parse all of them first, so that an invalid one is reported before anything is sent.
         for message in [await form.read(document, kind) for document in documents.feed(data, is_last=True)]:
             yield message
         return

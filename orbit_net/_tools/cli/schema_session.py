@@ -1,4 +1,4 @@
-"""What ``list`` and ``describe`` have in common: a server or files, and a name in them."""
+"""The set-up shared by ``orbit-net list`` and ``describe``: open the schema of a server or of files."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -18,14 +18,14 @@ async def schema_session(
     options: SchemaOptions,
     connection: ConnectionOptions,
 ) -> Answer:
-    """Return what ``ask`` answers, given what is known and the name that is asked about, None for all.
+    """Open the schema and return ``await ask(schema, name)``.
 
-    As with grpcurl, there is no target where files are named: the first argument is the name then.
+    As in grpcurl, there is no target when files are given, so the first argument is then the name.
     """
     if options.proto or options.protoset:
         return await ask(open_schema(options, None, {}), name or target)
     if target is None:
-        raise Failure("name a server, or files by --proto or --protoset", 2)
+        raise Failure("specify a server, or files with --proto or --protoset", 2)
     async with open_channel(target, connection, codec=WireCodec()) as channel:
         await connect(channel)
         return await ask(open_schema(options, channel, connection.for_calls()), name)

@@ -1,4 +1,4 @@
-"""``orbit-net serve``: a node of a cluster, or any services of a user's module."""
+"""``orbit-net serve``: run a cluster node, or a plain server for the services in a module."""
 
 import os
 import sys
@@ -24,7 +24,7 @@ _LISTEN = "127.0.0.1:50051"
 
 
 class Loop(StrEnum):
-    """The event loops that there are."""
+    """The supported event loops."""
 
     ASYNCIO = "asyncio"
     TRIO = "trio"
@@ -39,15 +39,15 @@ def run(
     listen: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Where to listen.")] = None,
     workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
     loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
-    reload: Annotated[bool, typer.Option("--reload", help="Start anew when a file changes: for development.")] = False,
+    reload: Annotated[bool, typer.Option("--reload", help="Restart when a file changes (for development).")] = False,
     json: Annotated[bool, typer.Option("--json", help="Log in JSON, a line for each event.")] = False,
 ) -> int | None:
-    """Run a node, or the services of a module, until SIGTERM or Ctrl-C; once more ends it at once.
+    """Run a node, or the services of a module, until SIGTERM or Ctrl-C. A second signal stops it immediately.
 
-    MODULE:OBJECT is a service, its class, the class of an actor, a list of these, or a function that returns one; it
-    is looked for in the working directory too. With a configuration, or $ORBIT_NET_NODE_NAME, they live on a node,
-    which has actors, transactions, Raft and what operators ask as well. Without one there are only the services, with
-    health and reflection.
+    MODULE:OBJECT is a service, a service class, an actor class, a list of these, or a function that returns one. The
+    working directory is searched too. With a configuration, or $ORBIT_NET_NODE_NAME, they run on a cluster node with
+    actors, transactions, Raft and the operator service. Otherwise only the services are served, with health and
+    reflection.
 
     Example::
 
@@ -85,7 +85,7 @@ def _serve_node(node: OrbitNode, workers: int, loop: Loop, *, json: bool) -> Non
 
 
 def _reload(config: Path | None) -> int:
-    """Run the same command without ``--reload``, again and again."""
+    """Run the same command without ``--reload`` in a child process, and restart it on changes."""
     log_to_stderr()
     arguments = [argument for argument in sys.argv[1:] if argument != "--reload"]
     files = () if config is None else (str(config),)

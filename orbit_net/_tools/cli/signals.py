@@ -1,4 +1,4 @@
-"""Ctrl-C, for commands whose end is not a failure: they put the terminal back, and tell what they have."""
+"""Graceful Ctrl-C handling for commands that must restore the terminal or print partial results."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def stopping() -> AsyncIterator[anyio.CancelScope]:
-    """Cancel the block when the process is told to stop, once; whoever presses Ctrl-C again ends the process.
+    """Cancel the block on the first SIGINT or SIGTERM. A second signal ends the process.
 
-    The scope that is given tells whether that has happened.
+    The yielded scope shows whether a signal arrived.
     """
     with SignalWatch((signal.SIGINT, signal.SIGTERM)) as watch:
 

@@ -25,10 +25,10 @@ File = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 
 @app.command()
 def save(target: ClusterTarget, file: File, *, connection: ConnectionOptions, json: Json = False) -> None:
-    """Save the keys of a cluster, with their history and leases, as one member has them now.
+    """Save a snapshot of one member's keys, with their history and leases.
 
-    FILE is there when it is whole, and not before. That of an etcd is etcd's own: etcdctl restores it. It has no
-    transactional state: 'orbit-net backup' saves that too.
+    FILE appears only when it is complete. A snapshot of etcd has etcd's format; restore it with etcdctl. A snapshot has
+    no transactional state: 'orbit-net backup' saves that too.
 
     Example::
 

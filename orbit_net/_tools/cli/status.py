@@ -1,4 +1,4 @@
-"""``orbit-net status``: the nodes of a cluster, as they are now."""
+"""``orbit-net status``: print the current state of all nodes of a cluster."""
 
 import json as json_format
 import sys
@@ -18,9 +18,11 @@ from orbit_net._tools.cli.cluster.watch import ClusterWatch
 from orbit_net._tools.cli.connection import ConnectionOptions, open_channel
 from orbit_net._tools.cli.parameters import Json
 
-Targets = Annotated[list[str], typer.Argument(metavar="TARGET...", help="One node or several; they name the others.")]
+Targets = Annotated[
+    list[str], typer.Argument(metavar="TARGET...", help="One or more nodes; the others are discovered.")
+]
 """The type of the parameter that names nodes of a cluster."""
-Patience = Annotated[float, typer.Option(min=0.001, metavar="SECONDS", help="How long a node may take to answer.")]
+Patience = Annotated[float, typer.Option(min=0.001, metavar="SECONDS", help="The timeout of each status request.")]
 """The type of the parameter ``patience``."""
 
 
@@ -29,15 +31,15 @@ def run(
     connection: ConnectionOptions,
     *,
     interval: Annotated[
-        float, typer.Option(min=0, metavar="SECONDS", help="Ask twice, so far apart, for rates; 0: ask once.")
+        float, typer.Option(min=0, metavar="SECONDS", help="Poll twice, this far apart, for rates; 0: poll once.")
     ] = 1.0,
     patience: Patience = 3.0,
     json: Json = False,
 ) -> int:
-    """Show the nodes of a cluster, what is wrong with them, their links and their actors.
+    """Show the nodes of a cluster, their problems, their links and their actors.
 
-    One node is enough: the others are found by what it reports. The exit status is 1 if a node does not answer
-    or is degraded.
+    One target is enough: the other nodes are discovered from its report. The exit status is 1 if a node does not
+    respond or is degraded.
 
     Example::
 
@@ -50,7 +52,7 @@ def run(
 
 
 def watch_of(targets: list[str], connection: ConnectionOptions, interval: float, patience: float) -> ClusterWatch:
-    """Return what asks the nodes, in the event loop that runs."""
+    """Return a poller for the cluster. Call it inside the event loop."""
     return ClusterWatch(
         NodeList(targets, anyio.current_time()),
         partial(open_channel, options=connection),
@@ -73,7 +75,7 @@ async def _ask(targets: list[str], connection: ConnectionOptions, interval: floa
 
 
 def print_overview(found: Overview, *, json: bool) -> None:
-    """Print a cluster: as one line of JSON, or as tables, which are as wide as they need to be but on a terminal."""
+    """Print a cluster as one line of JSON or as tables. Tables are cut to width only on a terminal."""
     if json:
         print(json_format.dumps(asdict(found)), flush=True)
         return

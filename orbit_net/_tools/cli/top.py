@@ -1,4 +1,4 @@
-"""``orbit-net top``: a cluster, live."""
+"""``orbit-net top``: an interactive live view of a cluster in the terminal."""
 
 import sys
 from dataclasses import replace
@@ -23,22 +23,22 @@ from orbit_net._tools.cli.parameters import Json
 from orbit_net._tools.cli.signals import stopping
 
 _PAUSE = 0.05
-"""Seconds between two pictures at least: a hundred nodes answer in the same moment."""
+"""The minimum seconds between redraws: many nodes may respond at the same time."""
 
 
 def run(
     targets: status.Targets,
     connection: ConnectionOptions,
     *,
-    interval: Annotated[float, typer.Option(min=0.1, metavar="SECONDS", help="How often each node is asked.")] = 1.0,
+    interval: Annotated[float, typer.Option(min=0.1, metavar="SECONDS", help="The polling interval.")] = 1.0,
     patience: status.Patience = 3.0,
     json: Json = False,
 ) -> int:
-    """Show a cluster live: nodes, leader, lag, rates, latencies, errors, links, actors, transactions in doubt.
+    """Monitor a cluster live: nodes, leader, lag, rates, latencies, errors, links, actors, in-doubt transactions.
 
-    One node is enough: the others are found by what it reports. Arrows choose a node, Enter looks into it, Esc goes
-    back, s and r sort, q ends. Where there is no terminal it prints one table, as status does; with --json it prints a
-    line each time.
+    One target is enough: the other nodes are discovered from its report. Arrow keys select a node, Enter shows its
+    details, Esc goes back, s and r sort, and q quits. Without a terminal it prints one table, like status; with --json
+    it prints one line per interval.
 
     Example::
 
@@ -71,29 +71,29 @@ async def _live(targets: list[str], connection: ConnectionOptions, interval: flo
 
 
 class _Display:
-    """The terminal: what is on it, and the keys."""
+    """Draws the screen and handles key presses."""
 
     def __init__(self, watch: ClusterWatch) -> None:
         self._watch = watch
         self._view = View()
 
     async def run(self) -> None:
-        """Show the cluster until somebody wants no more of it."""
+        """Show the cluster until the user quits."""
         with Live(console=Console(), screen=True, auto_refresh=False) as live:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._watch.run)
-                tasks.start_soon(self._obey)
+                tasks.start_soon(self._handle_keys)
                 while not self._view.is_over:
                     picture = self._picture()
                     live.update(picture, refresh=True)
-                    if self._view.inside:  # the next key goes on from what is seen, and not from beyond the end
+                    if self._view.inside:  # clamp the scroll position to what was drawn
                         self._view = replace(self._view, line=picture.first)
                     await self._watch.changed.wait()
                     await anyio.sleep(_PAUSE)
                 tasks.cancel_scope.cancel()
 
-    async def _obey(self) -> None:
-        """Do what keys say."""
+    async def _handle_keys(self) -> None:
+        """Apply key presses to the view."""
         if not sys.stdin.isatty():
             return
         with Keyboard(sys.stdin.fileno()) as keyboard:

@@ -1,4 +1,4 @@
-"""``orbit-net tx``: the transactions of a node, and the operator's word where nobody else will say it."""
+"""``orbit-net tx``: inspect a node's transactions, and resolve in-doubt ones whose coordinator is lost."""
 
 import json as json_format
 from collections.abc import Awaitable, Callable
@@ -30,7 +30,7 @@ from orbit_net.transactions import TransactionId
 
 app = typer.Typer(no_args_is_help=True)
 
-Identity = Annotated[str, typer.Argument(metavar="ID", help="The id of a transaction, or its beginning.")]
+Identity = Annotated[str, typer.Argument(metavar="ID", help="A transaction ID, or a prefix of it.")]
 
 
 @app.command(name="list")
@@ -38,7 +38,7 @@ def list_(
     target: Target,
     connection: ConnectionOptions,
     *,
-    in_doubt: Annotated[bool, typer.Option("--in-doubt", help="Only those whose decision actors wait for.")] = False,
+    in_doubt: Annotated[bool, typer.Option("--in-doubt", help="List only in-doubt transactions.")] = False,
     json: Json = False,
 ) -> None:
     """List the transactions that have not ended on a node, the oldest first.
@@ -128,20 +128,20 @@ def resolve(
     commit: Annotated[bool | None, typer.Option("--commit/--abort", help="How it ends.", show_default=False)] = None,
     json: Json = False,
 ) -> None:
-    """End a transaction in doubt on a node, when its coordinator will not come back. The actors are free then.
+    """Commit or abort an in-doubt transaction whose coordinator is lost for good, which unlocks its actors.
 
-    Nobody knows what the participants on other nodes were told: ask them with 'tx outcome' first, and give all the
-    same word. A coordinator that answers has the last word, and this is refused.
+    Participants on other nodes may already have the decision: check with 'tx outcome' first, and resolve it the same
+    way on every node. The command is rejected if the coordinator responds.
 
     Example::
 
       orbit-net tx resolve --plaintext localhost:50051 3f2a --abort
     """
     if commit is None:
-        raise Failure("say how it ends: --commit or --abort", 2)
+        raise Failure("specify --commit or --abort", 2)
     doubtful = [one for one in _find(target, connection, identity) if one.role == "participant"]
     if not doubtful:
-        raise Failure(f"the transaction {identity} is not in doubt there")
+        raise Failure(f"the transaction {identity} is not in doubt on {target}")
     request = ResolveTransactionRequest(transaction_id=doubtful[0].transaction_id, commit=commit)
     answer = _ask(target, connection, lambda stub: stub.resolve_transaction(request))
     word = "committed" if commit else "aborted"
@@ -152,7 +152,7 @@ def resolve(
 
 
 def _find(target: str, connection: ConnectionOptions, identity: str) -> list[OpenTransactionReport]:
-    """Return the parts that a node has in the one transaction whose id begins so."""
+    """Return the node's coordinator and participant records of the one transaction with this ID prefix."""
     request = ListTransactionsRequest(id_prefix=argument_text(identity))
     answer = _ask(target, connection, lambda stub: stub.list_transactions(request))
     # A node of an earlier release ignores the prefix.
@@ -160,9 +160,9 @@ def _find(target: str, connection: ConnectionOptions, identity: str) -> list[Ope
     if not found and answer.more:
         raise Failure(f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all")
     if not found:
-        raise Failure(f"{target} has no transaction {identity} that has not ended")
+        raise Failure(f"{target} has no unfinished transaction {identity}")
     if len({one.transaction_id for one in found}) > 1:
-        raise Failure(f"{identity} is the beginning of several transactions; say more of it")
+        raise Failure(f"the ID prefix {identity} matches several transactions; give more characters")
     return found
 
 

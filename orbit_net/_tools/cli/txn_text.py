@@ -1,4 +1,4 @@
-"""Transactions as etcdctl reads them: conditions, what is done if they hold, and what is done otherwise."""
+"""Parses the input of ``orbit-net kv txn``, in etcdctl's format: conditions, success and failure operations."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _TARGETS: Final = {
 
 
 def read_txn(lines: Iterable[str]) -> TxnRequest:
-    """Return the transaction; raises :class:`Failure` with the line that makes no sense."""
+    """Parse a transaction. Raises :class:`Failure` with the invalid line."""
     parts: list[list[str]] = [[], [], []]
     number = 0
     for line in map(str.strip, lines):
@@ -64,7 +64,9 @@ def read_txn(lines: Iterable[str]) -> TxnRequest:
 def _compare(line: str) -> Compare:
     found = _COMPARE.fullmatch(line)
     if found is None or found[1] not in _TARGETS:
-        raise Failure(f"""the condition {line!r} is none: value("key") = "text", or version, create, mod, lease""", 2)
+        raise Failure(
+            f"""invalid condition {line!r}: expected value("key") = "text", or version, create, mod, lease""", 2
+        )
     target, field = _TARGETS[found[1]]
     key, text = _unquoted(found[2], found[3]), _unquoted(found[5], found[6])
     wanted: Any = text.encode()
@@ -72,7 +74,7 @@ def _compare(line: str) -> Compare:
         try:
             wanted = int(text, 16 if field == "lease" else 10)
         except ValueError:
-            raise Failure(f"the condition {line!r} needs a number, and not {text!r}", 2) from None
+            raise Failure(f"the condition {line!r} needs a number, not {text!r}", 2) from None
     return Compare(result=_RESULTS[found[4]], target=target, key=key.encode(), **{field: wanted})
 
 
@@ -84,7 +86,7 @@ def _operation(line: str) -> RequestOp:
     try:
         words = shlex.split(line)
     except ValueError as error:
-        raise Failure(f"the operation {line!r} is none: {error}", 2) from None
+        raise Failure(f"invalid operation {line!r}: {error}", 2) from None
     prefix = "--prefix" in words
     match [word for word in words if word != "--prefix"]:
         case ["put", key, value] if not prefix:
@@ -95,4 +97,4 @@ def _operation(line: str) -> RequestOp:
         case ["del", key]:
             end = end_of(key.encode()) if prefix else b""
             return RequestOp(request_delete_range=DeleteRangeRequest(key=key.encode(), range_end=end))
-    raise Failure(f"the operation {line!r} is none: put KEY VALUE, get KEY [--prefix], del KEY [--prefix]", 2)
+    raise Failure(f"invalid operation {line!r}: expected put KEY VALUE, get KEY [--prefix] or del KEY [--prefix]", 2)

@@ -1,4 +1,4 @@
-"""Messages as they are on the wire: commands know their types later than the channel, or not at all."""
+"""A codec that passes encoded messages through, for commands that learn the message types after connecting."""
 
 from functools import cached_property
 from typing import Any
@@ -7,7 +7,7 @@ from orbit_net.codec import Codec
 
 
 class WireCodec:
-    """A codec of a channel for messages that are bytes; those of generated classes, :class:`Codec` takes."""
+    """Passes ``bytes`` through unchanged, and delegates generated message classes to :class:`Codec`."""
 
     def encode(self, message: Any, kind: Any) -> bytes:
         """Return the bytes of a message."""

@@ -96,16 +96,16 @@ def test_a_node_that_is_made_already(config):
 @pytest.mark.parametrize(
     ("place", "text"),
     [
-        ("shop", "'shop': expected MODULE:OBJECT"),
+        ("shop", "invalid application 'shop': expected MODULE:OBJECT"),
         (":x", "invalid application ':x'"),
-        ("shop:lost", "shop has no 'lost'"),
-        ("shop:Shelf.lost", "shop has no 'Shelf.lost'"),
+        ("shop:lost", "module shop has no attribute 'lost'"),
+        ("shop:Shelf.lost", "module shop has no attribute 'Shelf.lost'"),
         ("shopp:x", "module 'shopp' was not found in "),
         ("shop.inner:x", "module 'shop.inner' was not found in "),
         ("shop:number", "5 is neither a service nor an actor class"),
         ("shop:mixed", "Counter is an actor class"),
-        ("shop:of_config", "of_config cannot be called: it needs the configuration of a node"),
-        ("shop:late", "late is an async function"),
+        ("shop:of_config", "of_config cannot be called: it needs a node configuration"),
+        ("shop:late", "the factory late is an async function"),
     ],
 )
 def test_what_cannot_be_served(place, text):

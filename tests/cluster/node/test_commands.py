@@ -132,8 +132,8 @@ def test_an_actor_with_a_name_that_acts(operated, capsys):
 @pytest.mark.parametrize(
     ("arguments", "status", "text"),
     [
-        (["resolve", "4f2a"], 2, "say how it ends: --commit or --abort"),
-        (["show", "9"], 1, "has no transaction 9 that has not ended"),
+        (["resolve", "4f2a"], 2, "specify --commit or --abort"),
+        (["show", "9"], 1, "has no unfinished transaction 9"),
     ],
 )
 def test_a_mistake_with_tx(arguments, status, text, operated, capsys):
@@ -207,7 +207,7 @@ def test_a_value_that_acts(operated, capsys):
     ("actor", "arguments", "status", "text"),
     [
         ("Counter/x", "5", 2, "the arguments are 5; they must be an object or an array: '[5]'"),
-        ("Counter/x", "{", 2, "the arguments '{' are no JSON"),
+        ("Counter/x", "{", 2, "the arguments '{' are not valid JSON"),
         ("Counter/x", "[1, 2]", 1, "the arguments do not fit"),
         ("Nobody/x", "[]", 1, "Nobody"),
     ],
@@ -264,7 +264,7 @@ def test_config_check(tmp_path, capsys):
     file = tmp_path / "a.toml"
     file.write_text(FILE, "utf-8")
     assert main(["config", "check", str(file)]) == 0
-    assert capsys.readouterr() == (f"{file}: right\n", "")
+    assert capsys.readouterr() == (f"{file}: valid\n", "")
     file.write_text("[node]\nnmae = 'a'\n", "utf-8")
     assert main(["config", "check", str(file)]) == 1
     assert f"{file}:2: node.nmae is not known; the nearest is node.name" in capsys.readouterr().err

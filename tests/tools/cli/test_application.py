@@ -71,7 +71,7 @@ def test_an_unknown_command_names_the_nearest(capsys):
 def test_nothing_before_a_plain_command(capsys):
     """A probe that was not run has not succeeded."""
     assert main(["--", "health", "localhost:1"]) == 1
-    assert "nothing may stand before the command health" in capsys.readouterr().err
+    assert "no option may precede the command health" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -89,7 +89,7 @@ async def test_ctrl_c_ends_it_with_the_report(foreign):
         await terminal.reads(r"[1-9]\d* calls, .* a second")
         terminal.press("\x03")
         assert await terminal.ended() == 0
-        await terminal.reads("It was interrupted: this is what there was until then")
+        await terminal.reads("The run was interrupted")
         assert "calls/s" in terminal.written
         assert "Traceback" not in terminal.written
         assert terminal.settings_now() == terminal.settings

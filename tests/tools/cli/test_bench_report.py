@@ -149,8 +149,8 @@ def test_what_the_numbers_do_not_say():
     )
     notes = " ".join(found.notes())
     assert "interrupted" in notes
-    assert "995 more calls were due" in notes
-    assert "5 calls had no answer yet, one of them for 10.0 s" in notes
-    assert "97% of a processor" in notes
+    assert "995 scheduled calls" in notes
+    assert "5 calls were still in flight, the oldest for 10.0 s" in notes
+    assert "97% of a core" in notes
     assert all(note in text_of(found) for note in found.notes())
     assert list(report_of(LoadSettings(total=5), varied).notes()) == []

@@ -171,17 +171,17 @@ def test_descriptors_from_files(call, protoset):
         (
             "Talk",
             ["-d", '{"text": "a"}\n  {"text" "b"}'],
-            "line 2, column 11: this is no JSON: Expecting ':' delimiter",
+            "line 2, column 11: invalid JSON: Expecting ':' delimiter",
         ),
-        ("GetBook", ["-d", '{"title": "a"'], "line 1, column 14: this is no JSON"),
-        ("GetBook", ["-d", "{}{}"], "library.v1.Library.GetBook takes one request, and not 2"),
+        ("GetBook", ["-d", '{"title": "a"'], "line 1, column 14: invalid JSON"),
+        ("GetBook", ["-d", "{}{}"], "library.v1.Library.GetBook takes one request, but 2"),
         ("GetBok", [], "library.v1.Library has no method GetBok; did you mean GetBook?"),
         ("GetBook", ["-d", "@no/such/file"], "no/such/file: No such file or directory"),
         ("GetBook", ["--protoset", "no/such/file"], "--protoset no/such/file: No such file or directory"),
-        ("GetBook", ["--protoset", __file__], "is no set of descriptors"),
+        ("GetBook", ["--protoset", __file__], "is not a descriptor set"),
         ("GetBook", ["--proto", "no/such.proto"], "'no/such.proto' is no file"),
-        ("GetBook", ["--max-time", "nan"], "--max-time is nan; it must be some seconds"),
-        ("GetBook", ["--connect-timeout=-1"], "--connect-timeout is -1; it must be some seconds"),
+        ("GetBook", ["--max-time", "nan"], "--max-time is nan; it must be a positive number"),
+        ("GetBook", ["--connect-timeout=-1"], "--connect-timeout is -1; it must be a positive number"),
         ("GetBook", ["-H", "x"], "the header 'x' has no colon"),
         ("GetBook", ["-H", "x-bin: ?"], "'?' is not base64"),
         ("GetBook", ["--format", "text", "-d", "titel: 1"], 'no field named "titel"'),
@@ -200,7 +200,7 @@ def test_a_reply_that_json_has_not(call):
     """A time beyond the year 9999 is shown by protobuf's text format."""
     status, _, err = call(f"{LIBRARY}/GetBook", "-d", '{"title": "late"}')
     assert status == 1
-    assert "JSON has no form for this library.v1.Book; --format text has one" in err
+    assert "library.v1.Book as JSON; try --format text" in err
     status, out, _ = call(f"{LIBRARY}/GetBook", "--format=text", "-d", 'title: "late"')
     assert status == 0
     assert f"seconds: {1 << 60}" in out
@@ -216,7 +216,7 @@ def test_descriptors_of_another_server(call, tmp_path):
     )
     status, _, err = call(f"{LIBRARY}/GetBook", "--proto", "a.proto", "-I", str(tmp_path))
     assert (status, err.count("\n")) == (1, 1)
-    assert "bytes that are no library.v1.Book: are its descriptors those of the server?" in err
+    assert "not a valid library.v1.Book" in err
 
 
 def test_an_unknown_service(call):
@@ -274,7 +274,7 @@ def test_tls(peer, protoset, certificates, capsys):
             (["--cacert", ca], 1, "certificate"),
             (["--cacert", "no/such/file"], 1, "'no/such/file' cannot be read"),
             (["--plaintext"], 1, ""),
-            (["--plaintext", *identity], 1, "--cert is for TLS"),
+            (["--plaintext", *identity], 1, "--cert is a TLS option"),
         ):
             assert main(["list", target, *options]) == status, options
             printed = capsys.readouterr()

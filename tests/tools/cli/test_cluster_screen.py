@@ -53,7 +53,7 @@ def cells(census, node, **options):
 def test_a_cluster_that_is_well():
     """Who leads, and a line for each node."""
     lines = shown(cluster(report("node-2", uptime=12.0, calls=500, errors=10)))
-    assert lines[0] == "3 nodes  ·  node-1 leads in term 4"
+    assert lines[0] == "3 nodes  ·  leader node-1 in term 4"
     assert [line.split()[0] for line in lines[1:5]] == ["NODE▲", "node-1", "node-2", "node-3"]
     assert "TROUBLE" not in lines
 
@@ -98,10 +98,10 @@ def test_a_node_that_has_just_begun():
 def test_a_leader_of_the_past_is_not_believed():
     """It was cut off, and the others have elected another one."""
     old = RaftReport(role="leader", term=3, leader="node-2")
-    assert shown(cluster(report("node-2", uptime=12.0, raft=old)))[0] == "3 nodes  ·  node-1 leads in term 4"
+    assert shown(cluster(report("node-2", uptime=12.0, raft=old)))[0] == "3 nodes  ·  leader node-1 in term 4"
     silent = cluster()
     silent.miss(TARGETS[0], "refused", 2.0)
-    assert shown(silent)[0] == "3 nodes  ·  1 without an answer  ·  node-1 leads in term 4"
+    assert shown(silent)[0] == "3 nodes  ·  1 not responding  ·  leader node-1 in term 4"
     nobody = RaftReport(role="candidate", term=5)
     assert shown(cluster(first={"raft": nobody}))[0] == "3 nodes  ·  no leader"
     assert shown(cluster(first={"raft": None}))[0] == "3 nodes"
@@ -113,7 +113,7 @@ def test_what_is_wrong_is_said():
     census = cluster(report("node-3", uptime=12.0, not_ready=["no leader is known"], transactions=doubt))
     census.miss(TARGETS[1], "connection refused", 100.0)
     lines = shown(census, now=126.0)
-    assert lines[0].startswith("3 nodes  ·  1 without an answer  ·  node-1 leads")
+    assert lines[0].startswith("3 nodes  ·  1 not responding  ·  leader node-1")
     begin = lines.index("TROUBLE")
     assert [" ".join(line.split()) for line in lines[begin + 2 : begin + 5]] == [
         "node-2 no answer for 2 min 5 s: connection refused",
@@ -126,8 +126,10 @@ def test_a_node_that_was_never_heard():
     """How long it has been silent is not known, but for how long it was asked."""
     census = NodeList(TARGETS[:1], 10.0)
     census.miss(TARGETS[0], "refused", 11.0)
-    assert shown(census, now=15.0)[-1].endswith("no answer in 5 s of asking: refused")
-    assert text_of(node_screen(census.find(TARGETS[0]), 15.0))[0].endswith("no answer in 5 s of asking: refused")
+    assert shown(census, now=15.0)[-1].endswith("no answer since polling started 5 s ago: refused")
+    assert text_of(node_screen(census.find(TARGETS[0]), 15.0))[0].endswith(
+        "no answer since polling started 5 s ago: refused"
+    )
 
 
 def test_actors_are_those_of_all_nodes():
@@ -191,7 +193,7 @@ def test_the_screen_of_a_node():
     assert lines[0] == "node-1  ·  10.0.0.1:7001"
     for expected in [
         "name node-1 in test",
-        "role leader in term 4, led by node-1",
+        "role leader in term 4, leader node-1",
         "log 100 entries, 100 committed, 98 applied",
         "transactions 1 open, 7 committed, 2 aborted",
         "node-2 yes 95 5",

@@ -132,7 +132,7 @@ def test_json(foreign, capsys):
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["list"], "name a server"),
+        (["list"], "specify a server"),
         (["list", "a", "b", "c"], "unexpected extra argument"),
         (["list", "--proto", "a", "--protoset", "b"], "exclude each other"),
     ],
@@ -146,6 +146,6 @@ def test_an_unknown_name(foreign, capsys):
     """The nearest is named."""
     text = printed_by(capsys, "describe", "--plaintext", foreign, "library.v1.Nope", status=1)
     assert text == "orbit-net: there is no library.v1.Nope; did you mean library.v1.Note?\n"
-    assert "is a message, and no service" in printed_by(
+    assert "is a message, not a service" in printed_by(
         capsys, "list", "--plaintext", foreign, "library.v1.Note", status=1
     )

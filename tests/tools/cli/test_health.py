@@ -54,11 +54,11 @@ def exit_status(*arguments):
     [
         ([], 0, "status: SERVING\n", ""),
         (["--service", "a.Down"], 4, "status: NOT_SERVING\n", ""),
-        (["--service", "b.Unknown"], 3, "", "the server knows nothing of the health of 'b.Unknown'"),
-        (["--service", "x" * 300], 3, "", "knows nothing"),
+        (["--service", "b.Unknown"], 3, "", "no health status for the service 'b.Unknown'"),
+        (["--service", "x" * 300], 3, "", "no health status"),
         (["--nonsense"], 1, "", "unrecognized arguments: --nonsense"),
         (["--max-time", "soon"], 1, "", "invalid float value: 'soon'"),
-        (["--key", "k"], 1, "", "--key is for TLS"),
+        (["--key", "k"], 1, "", "--key is a TLS option"),
     ],
     ids=lambda value: "" if isinstance(value, (str, int)) else " ".join(value)[:30],
 )

@@ -22,7 +22,7 @@ async def test_a_tour():
     """One node is named, all are shown; keys choose, look into, sort and end; who falls silent is shown as such."""
     async with made_up_cluster("node-1", "node-2", "node-3") as (servers, _):
         with Terminal("top", "--plaintext", servers["node-1"].address, "--interval", "0.2") as terminal:
-            await terminal.shows("3 nodes  ·  node-1 leads in term 4", "node-3  serving", "NODE▲")
+            await terminal.shows("3 nodes  ·  leader node-1 in term 4", "node-3  serving", "NODE▲")
             terminal.press("r")
             await terminal.shows("NODE▼")
             terminal.press("rs")
@@ -35,7 +35,7 @@ async def test_a_tour():
             terminal.press("\x1b")
             await terminal.shows("NODE▲")
             servers["node-3"].close()
-            await terminal.shows("node-3  no answer", "TROUBLE", "1 without an answer", "node-2  serving")
+            await terminal.shows("node-3  no answer", "TROUBLE", "1 not responding", "node-2  serving")
             terminal.press("q")
             assert await terminal.ended() == 0
             assert terminal.settings_now() == terminal.settings
@@ -59,13 +59,13 @@ async def test_without_a_terminal():
         options = ["--plaintext", servers["node-2"].address, "--interval", "0.1"]
         done = await anyio.run_process([*COMMAND, "top", *options])
         lines = done.stdout.decode().splitlines()
-        assert lines[0] == "2 nodes  ·  node-1 leads in term 4"
+        assert lines[0] == "2 nodes  ·  leader node-1 in term 4"
         assert [line.split()[0] for line in lines[2:5]] == ["NODE▲", "node-1", "node-2"]
         assert "\x1b" not in done.stdout.decode()
         servers["node-1"].close()
         done = await anyio.run_process([*COMMAND, "status", *options], check=False)
         assert done.returncode == 1
-        assert "node-1  no answer in" in done.stdout.decode()
+        assert "node-1  no answer since" in done.stdout.decode()
         assert done.stderr == b""
 
 

@@ -50,10 +50,10 @@ async def test_a_leader_is_lost():
         for number in range(9):
             await nodes["a"].actors.ref("Account", f"{number}").invoke("add", amount=1)
         with Terminal("top", "--plaintext", peers["b"], "--interval", "0.2") as terminal:
-            await terminal.shows("3 nodes  ·", "leads in term", "a      serving", "b      serving", "c      serving")
+            await terminal.shows("3 nodes  ·", " in term", "a      serving", "b      serving", "c      serving")
             await terminal.shows("Account       9")
             leader = re.search(r"·  (\w) leads", terminal.screen)[1]
             await nodes[leader].aclose()
-            await terminal.shows(f"{leader}      no answer", "1 without an answer", "TROUBLE")
+            await terminal.shows(f"{leader}      no answer", "1 not responding", "TROUBLE")
             others = "".join(sorted(set(peers) - {leader}))
-            await terminal.reads(rf"1 without an answer  ·  [{others}] leads in term")
+            await terminal.reads(rf"1 not responding  ·  leader [{others}] in term")

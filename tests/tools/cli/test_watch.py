@@ -67,7 +67,7 @@ async def test_patience_has_an_end():
     async with made_up_cluster("node-1") as (servers, nodes):
         nodes["node-1"].silence = anyio.Event()
         async with Watching(servers["node-1"].address, patience=0.05) as census:
-            await until(lambda: [sighting.failure for sighting in census] == ["it takes too long"])
+            await until(lambda: [sighting.failure for sighting in census] == ["the request timed out"])
 
 
 async def test_a_node_that_comes_back_is_seen_at_once():

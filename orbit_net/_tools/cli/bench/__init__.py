@@ -1,4 +1,4 @@
-"""``orbit-net bench``: load for a server, and how well it bears it."""
+"""``orbit-net bench``: a gRPC load generator with text, JSON and HTML reports."""
 
 from orbit_net._tools.cli.bench.command import run
 

@@ -32,7 +32,7 @@ from orbit_net.client import Channel
 
 
 class ReportFormat(StrEnum):
-    """What a report is written as."""
+    """The output format of a benchmark report."""
 
     SUMMARY = "summary"
     JSON = "json"
@@ -44,25 +44,27 @@ _ENDINGS = {".json": ReportFormat.JSON, ".html": ReportFormat.HTML, ".htm": Repo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadOptions:
-    """How much is asked of the server; spelled as ghz does."""
+    """The load options, named as in ghz."""
 
-    concurrency: int = option(50, "callers at once (default: 50)", "-c", "--concurrency", metavar="NUMBER")
-    total: int | None = option(None, "calls in all (default: 200 unless -z ends it)", "-n", "--total", metavar="NUMBER")
-    duration: float | None = option(None, "begin no call later than that", "-z", "--duration", metavar="SECONDS")
-    rps: float | None = option(None, "calls a second that are due, answered or not", "-r", "--rps", metavar="RATE")
+    concurrency: int = option(50, "concurrent callers (default: 50)", "-c", "--concurrency", metavar="NUMBER")
+    total: int | None = option(
+        None, "number of calls (default: 200, or unlimited with -z)", "-n", "--total", metavar="NUMBER"
+    )
+    duration: float | None = option(None, "stop starting calls after this time", "-z", "--duration", metavar="SECONDS")
+    rps: float | None = option(None, "fixed rate in calls per second (open loop)", "-r", "--rps", metavar="RATE")
     connections: int = option(1, "connections that the callers share (default: 1)", metavar="NUMBER")
-    timeout: float = option(20.0, "how long a call may take (default: 20)", "-t", "--timeout", metavar="SECONDS")
-    count_errors: bool = option(False, "count the latencies of failed calls, too")
-    stream_call_count: int | None = option(None, "messages in a call that streams", metavar="NUMBER")
-    stream_call_duration: float | None = option(None, "end a call that streams after that", metavar="SECONDS")
+    timeout: float = option(20.0, "timeout of each call (default: 20)", "-t", "--timeout", metavar="SECONDS")
+    count_errors: bool = option(False, "include failed calls in the latencies")
+    stream_call_count: int | None = option(None, "messages per streaming call", metavar="NUMBER")
+    stream_call_duration: float | None = option(None, "maximum duration of a streaming call", metavar="SECONDS")
     stream_interval: float = option(0.0, "pause between the messages of a call (default: none)", metavar="SECONDS")
 
     def load(self) -> LoadSettings:
-        """Return the load; raises :class:`ConfigurationError` for one that makes no sense."""
+        """Return the load settings. Raises :class:`ConfigurationError` if they are invalid."""
         return LoadSettings(concurrency=self.concurrency, total=self.total, duration=self.duration, rate=self.rps)
 
     def limits(self) -> StreamLimits:
-        """Return how long a call with a stream is; raises as :meth:`load`."""
+        """Return the limits on streaming calls. Raises :class:`ConfigurationError` if they are invalid."""
         return StreamLimits(
             messages=self.stream_call_count, duration=self.stream_call_duration, interval=self.stream_interval
         )
@@ -77,22 +79,23 @@ def run(
     ] = None,
     load: LoadOptions,
     output: Annotated[
-        Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write it there, too: .html, .json or text.")
+        Path | None,
+        typer.Option("-o", "--output", metavar="FILE", help="Also write the report to FILE: .html, .json or text."),
     ] = None,
     format: Annotated[  # noqa: A002 - the name of the option
-        ReportFormat, typer.Option("-O", "--format", help="What to print.")
+        ReportFormat, typer.Option("-O", "--format", help="The format of the printed report.")
     ] = ReportFormat.SUMMARY,
     schema: SchemaOptions,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Put load on a server, and measure how well it bears it.
+    """Load-test a server, and report throughput and latency.
 
-    Several requests, one JSON document after the other, are sent in turn; a method that takes a stream is sent all of
-    them in each call. Ctrl-C ends it with the report so far.
+    Several JSON requests are sent round-robin; a client-streaming method gets all of them in each call. Ctrl-C stops
+    the run and prints the results so far.
 
-    Without --rps each caller waits for an answer before it asks again. With --rps calls are due at that rate, and their
-    latency counts from then: a server that stands still is not flattered by callers that wait for it.
+    Without --rps, each caller waits for a response before its next call. With --rps, calls are scheduled at that rate,
+    and latency is measured from the scheduled start, which avoids coordinated omission.
 
     Example::
 
@@ -100,7 +103,7 @@ def run(
         orbit-net bench --plaintext localhost:50051 greeter.Greeter/Say -z 30 --rps 500 -o report.html
     """
     report = anyio.run(_measure, target, method, data, load, schema, connection)
-    if output is not None:  # first: whoever reads what is printed may have enough after some lines
+    if output is not None:  # first, because the reader of standard output may close the pipe early
         _write(report, output)
     _print(report, ReportFormat.JSON if json else format)
 
@@ -110,7 +113,7 @@ async def _measure(
 ) -> BenchmarkReport:
     load, limits = options.load(), options.limits()
     if not 1 <= options.connections <= load.concurrency:
-        raise Failure(f"--connections is {options.connections}; there are {load.concurrency} callers to use them", 2)
+        raise Failure(f"--connections is {options.connections}; it must be from 1 to {load.concurrency} (-c)", 2)
     async with AsyncExitStack() as stack:
         channels = [open_channel(target, connection, codec=WireCodec()) for _ in range(options.connections)]
         for channel in channels:

@@ -1,4 +1,4 @@
-"""The report of a benchmark as a page: one file that asks nobody for anything."""
+"""Renders a benchmark report as a self-contained HTML page that loads no external resources."""
 
 from __future__ import annotations
 
@@ -50,10 +50,10 @@ aside {{ border-left: 3px solid var(--bad); padding-left: 1em }}
 
 
 def page(report: BenchmarkReport) -> str:
-    """Return the page."""
+    """Return the report as an HTML document."""
     title = _safe(f"{report.method} on {report.target}")
     load = report.run.load
-    rate_asked = "" if load.rate is None else f", {rate(load.rate)} calls a second asked for"
+    rate_asked = "" if load.rate is None else f", target rate {rate(load.rate)} calls/s"
     about = (
         f"{report.began:%Y-%m-%d %H:%M:%S %Z}, {latency(report.run.elapsed)}, {count(load.concurrency)} callers, "
         f"{count(report.connections)} connections{rate_asked}"
@@ -101,7 +101,7 @@ def _histogram(report: BenchmarkReport) -> str:
         for place, bar in enumerate(bars)
     ]
     ends = latency(report.latencies.shortest), latency(bars[-1].limit)
-    return _figure(shapes, ends, "Calls by latency; each bar ends at the same multiple of where it begins.")
+    return _figure(shapes, ends, "Calls by latency, on a logarithmic scale.")
 
 
 def _timeline(report: BenchmarkReport) -> str:
@@ -126,7 +126,7 @@ def _timeline(report: BenchmarkReport) -> str:
 
 
 def _parts(report: BenchmarkReport) -> list[tuple[Part, float]]:
-    """Return the parts of the run and how long each was: the last is shorter, and one of a moment says nothing."""
+    """Return the timeline's intervals with their lengths. A very short last interval is dropped."""
     timeline = report.run.results.timeline
     if not timeline.parts:
         return []

@@ -1,4 +1,4 @@
-"""How far a benchmark has come, while it runs."""
+"""The live progress line of a running benchmark."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 
 _INTERVAL: Final = 0.25
-"""Seconds between two pictures: each takes time from what is measured."""
+"""Seconds between updates; each takes CPU time from the benchmark."""
 
 
 def progress_line(run: Run) -> Text:
-    """Return one line about a run that goes on."""
+    """Return the progress line of a run."""
     load, results, elapsed = run.load, run.results, run.elapsed
     done = results.count
     share = max(done / load.most, 0.0 if load.duration is None else min(elapsed / load.duration, 1.0))
@@ -37,7 +37,7 @@ def progress_line(run: Run) -> Text:
 
 @contextmanager
 def show_progress(run: Run) -> Iterator[Callable[[], Coroutine[Any, Any, None]]]:
-    """Give a task that keeps a line up to date on standard error, if that is a terminal; nothing of it stays there."""
+    """Yield a task that updates a transient progress line on standard error, if that is a terminal."""
     if not sys.stderr.isatty():
         yield anyio.sleep_forever
         return

@@ -1,4 +1,4 @@
-"""What a benchmark has come to, before anybody knows how it is shown."""
+"""The results of a benchmark, independent of the output format."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
 
 
 PERCENTAGES: Final = (10, 25, 50, 75, 90, 95, 99, 99.9)
-"""Those of ghz, and one more: the slowest of a thousand calls is what a page of many calls waits for."""
+"""The percentiles of ghz, plus 99.9."""
 _BARS: Final = 12
 _BUSY: Final = 0.9
-"""Of one processor: a client that uses more has no time left to measure in."""
+"""The CPU share of one core above which the client itself is probably the bottleneck."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BenchmarkReport:
-    """A run that has ended, and where it went."""
+    """A finished benchmark run and its target."""
 
     run: Run
     target: str
@@ -33,18 +33,18 @@ class BenchmarkReport:
     began: datetime
     is_interrupted: bool = False
     count_errors: bool = False
-    """Whether latencies are those of all calls, and not only of those that were answered with OK."""
+    """Whether the latencies include failed calls."""
     busy: float = 0.0
-    """How much of a processor this client has used."""
+    """The client's CPU use, as a share of one core."""
 
     @property
     def latencies(self) -> Latencies:
-        """How long calls took."""
+        """The latency histogram."""
         return self.run.results.latencies_of(errors=self.count_errors)
 
     @property
     def rate(self) -> float:
-        """Calls that have ended, whatever their status, in a second."""
+        """Finished calls per second, with any status."""
         elapsed = self.run.elapsed
         return self.run.results.count / elapsed if elapsed else 0.0
 
@@ -63,30 +63,30 @@ class BenchmarkReport:
 
     @property
     def percentiles(self) -> Sequence[tuple[float, float]]:
-        """Seconds that so many of a hundred calls took at most; nothing without a call that counts."""
+        """Pairs of percentile and latency in seconds; empty without samples."""
         found = self.latencies.quantiles([percentage / 100 for percentage in PERCENTAGES])
         return list(zip(PERCENTAGES, found, strict=False))
 
     def notes(self) -> Iterator[str]:
-        """Say what the numbers do not."""
+        """Yield warnings about the validity of the results."""
         run = self.run
         if self.is_interrupted:
-            yield "It was interrupted: this is what there was until then."
+            yield "The run was interrupted: these are partial results."
         if run.never_made:
             yield (
-                f"{count(run.never_made)} more calls were due, and every caller was still waiting for an answer: "
-                "users would have waited longer than these latencies say."
+                f"{count(run.never_made)} scheduled calls never started because all callers were busy: "
+                "real latencies would be higher than those shown."
             )
         if run.waiting:
-            yield f"{count(len(run.waiting))} calls had no answer yet, one of them for {latency(max(run.waiting))}."
+            yield f"{count(len(run.waiting))} calls were still in flight, the oldest for {latency(max(run.waiting))}."
         if self.busy > _BUSY:
             yield (
-                f"This client used {self.busy:.0%} of a processor: it may be what was measured, and not the server. "
-                "Run several, or ask for fewer calls with --rps."
+                f"This client used {self.busy:.0%} of a core, so it may be the bottleneck instead of the server. "
+                "Run several clients, or lower the rate with --rps."
             )
 
     def document(self) -> dict[str, Any]:
-        """Return it for JSON, with the names and the units (nanoseconds) of ghz, and some more."""
+        """Return the report as a JSON object: ghz's keys and units (nanoseconds), plus some of our own."""
         run, latencies = self.run, self.latencies
         load = run.load
         return {

@@ -1,4 +1,4 @@
-"""The report of a benchmark for a terminal."""
+"""Renders a benchmark report as text for a terminal."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 BARS: Final = 12
-"""Lines of a histogram at most."""
+"""The maximum number of histogram lines."""
 _LONGEST: Final = 40
-"""Letters of the longest bar."""
+"""The width of the longest bar, in characters."""
 _EIGHTHS: Final = " ▏▎▍▌▋▊▉"
 
 
@@ -54,7 +54,7 @@ def summary_lines(report: BenchmarkReport) -> Iterator[Text]:
 
 
 def bar(share: float) -> str:
-    """Return a bar that is so much of the longest, to an eighth of a letter; anything above nothing can be seen."""
+    """Return a bar of the given share of the full width, in eighths of a character. A non-zero share is visible."""
     eighths = max(round(share * _LONGEST * 8), 1 if share else 0)
     return ("█" * (eighths // 8) + _EIGHTHS[eighths % 8]).rstrip()
 

@@ -1,6 +1,6 @@
-"""What ``orbit-net status`` and ``top`` know of a cluster: reports in, screens out, and nothing of terminals.
+"""The model and views behind ``orbit-net status`` and ``top``: node reports are turned into tables.
 
-But for ``picture`` and ``keyboard``, which know a terminal, and ``watch``, which asks the nodes.
+Only ``picture`` and ``keyboard`` use the terminal, and only ``watch`` uses the network.
 """
 
 from orbit_net._tools.cli.cluster.node_list import NodeList

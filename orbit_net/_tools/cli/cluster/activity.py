@@ -1,4 +1,4 @@
-"""What nodes do: their links, the methods that they are asked for, and their actors, in numbers."""
+"""Per-link, per-method and per-actor-type traffic figures, computed from consecutive node reports."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 
 _NOTHING: Final = GetReportResponse()
-"""In the place of a report that there is none of. Beware: a message without a value is false, as this one is."""
+"""Replaces a missing report. Note that an empty message is falsy, as this one is."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkFigures:
-    """What goes from a node to an endpoint."""
+    """The state and traffic of one node's connections to an endpoint."""
 
     node: str
     target: str
@@ -33,7 +33,7 @@ class LinkFigures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MethodFigures:
-    """What a node was asked for."""
+    """The calls that a node has served for one method."""
 
     method: str
     calls: int
@@ -49,17 +49,17 @@ class ActorFigures:
     active: int
     nodes: int
     invocations: float | None
-    """In a second."""
+    """Per second."""
     failures: float | None
 
 
 def totals_of(method: MethodReport) -> Totals:
-    """Return what a node has counted of a method."""
+    """Return a node's cumulative counters for a method."""
     return Totals.of(method.calls, "OK", method.latency)
 
 
 def methods_of(sighting: LastReports) -> list[MethodFigures]:
-    """Return what a node was asked for when it last reported."""
+    """Return the figures of each method in a node's last report."""
     before = {method.method: totals_of(method) for method in (sighting.before or _NOTHING).methods}
     found = []
     for method in sorted((sighting.report or _NOTHING).methods, key=lambda method: method.method):

@@ -1,4 +1,4 @@
-"""The screen of a whole cluster."""
+"""The cluster overview of ``orbit-net status`` and ``top``, as tables."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _BREAKERS: Final = {"closed": Tone.GOOD, "open": Tone.BAD}
 
 
 def cluster_screen(overview: Overview, *, sort: int = 0, is_reversed: bool = False) -> Screen:
-    """Return the nodes in the order of a column, what is wrong with them, their links, and their actors by type."""
+    """Return the tables of nodes (sorted by a column), problems, links and actor types."""
     nodes = TextTable("", _NODES, [Row(_node(node), node.target) for node in overview.nodes])
     return Screen(
         list(_heading(overview)),
@@ -67,9 +67,9 @@ def _heading(overview: Overview) -> Iterator[Cell]:
     yield Cell(f"{len(nodes)} node{'s' * (len(nodes) != 1)}")
     silent = sum(not node.answers for node in nodes)
     if silent:
-        yield Cell(f"{silent} without an answer", tone=Tone.BAD)
+        yield Cell(f"{silent} not responding", tone=Tone.BAD)
     if overview.leader is not None:
-        yield Cell(f"{overview.leader} leads in term {overview.term}")
+        yield Cell(f"leader {overview.leader} in term {overview.term}")
     elif any(node.role is not None for node in nodes):
         yield Cell("no leader", tone=Tone.BAD)
     doubts = sum(node.in_doubt or 0 for node in nodes)
@@ -78,7 +78,7 @@ def _heading(overview: Overview) -> Iterator[Cell]:
 
 
 def number(value: int | None, tone: Tone = Tone.PLAIN) -> Cell:
-    """Return a cell with a count; ``tone`` is for what should be none."""
+    """Return a cell with a count. ``tone`` applies if the count is not zero."""
     return Cell(count(value), value, tone if value else Tone.PLAIN)
 
 
@@ -93,13 +93,13 @@ def traffic(found: Traffic) -> list[Cell]:
 
 
 def state(text: str) -> Cell:
-    """Return the cell of what a node or a connection is doing."""
+    """Return the cell for a node's or a connection's state."""
     return Cell(text, text, _STATES.get(text, Tone.WARNING))
 
 
 def silence(failure: str, seconds: float, *, was_heard: bool) -> Cell:
-    """Return what is said of a node that does not answer: for how long is known only if it ever has."""
-    since = f"no answer for {age(seconds)}" if was_heard else f"no answer in {age(seconds)} of asking"
+    """Return the cell for an unresponsive node. The downtime is known only if the node has responded before."""
+    since = f"no answer for {age(seconds)}" if was_heard else f"no answer since polling started {age(seconds)} ago"
     return Cell(f"{since}: {failure}", tone=Tone.BAD)
 
 

@@ -1,4 +1,4 @@
-"""The keys that are pressed at a terminal, one by one."""
+"""Reads single key presses from the terminal for ``orbit-net top``."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ def keys_in(data: bytes) -> list[str]:
 
 
 class Keyboard:
-    """A terminal that hands over keys at once and does not show them, for as long as it is entered.
+    """A context manager that puts the terminal into cbreak mode: keys are read immediately and not echoed.
 
-    Where Python has no :mod:`termios`, on Windows, there are no keys, and Ctrl-C alone ends a program.
+    Without :mod:`termios` (Windows), no keys are read, and only Ctrl-C ends the program.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -66,7 +66,7 @@ class Keyboard:
             termios.tcsetattr(self._descriptor, termios.TCSADRAIN, self._before)
 
     async def read(self) -> list[str]:
-        """Wait for keys; none means that the terminal has gone."""
+        """Wait for key presses. An empty list means that the terminal was closed."""
         if self._before is None:
             await anyio.sleep_forever()
         while True:

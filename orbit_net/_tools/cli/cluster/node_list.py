@@ -1,4 +1,4 @@
-"""The nodes of a cluster, as those that answer name them."""
+"""Discovers the nodes of a cluster from the member lists in their reports."""
 
 from __future__ import annotations
 
@@ -16,44 +16,43 @@ if TYPE_CHECKING:
     from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, OpenTransactionReport
 
 
-_MOST: Final = 500
-"""Nodes that are asked: a report can name any number of addresses."""
+_MAX_NODES: Final = 500
+"""The maximum number of polled nodes: a report can list any number of addresses."""
 _REMEMBERED: Final = 600.0
-"""Seconds for which a node is shown that has broken off, and that the others have given up."""
+"""Seconds for which a crashed node stays listed after the other nodes have dropped it."""
 
 
 class NodeList:
-    """Grows by what nodes tell, and forgets a node that does not answer and that no other names any more.
+    """The nodes to poll. Reported members are added; a node is dropped when it is down and no other node lists it.
 
-    Each of ``targets`` stays, for the user has named it; so does for ten minutes a node that was there and broke off.
-    ``now`` is in seconds everywhere.
+    The user's ``targets`` are never dropped, and a crashed node stays for ten minutes. ``now`` is in seconds.
     """
 
     def __init__(self, targets: Iterable[str], now: float) -> None:
         self._sightings = {target: LastReports(target, now, is_named=True) for target in targets}
 
     def __iter__(self) -> Iterator[LastReports]:
-        """Go through the nodes, in the order of their names."""
+        """Iterate over the nodes, sorted by name."""
         return iter(sorted(self._sightings.values(), key=lambda sighting: (sighting.name, sighting.target)))
 
     def __len__(self) -> int:
         return len(self._sightings)
 
     def __contains__(self, target: str) -> bool:
-        """Whether it is still to be asked."""
+        """Return whether the target is still polled."""
         return target in self._sightings
 
     @property
     def targets(self) -> list[str]:
-        """Whom to ask."""
+        """The addresses to poll."""
         return list(self._sightings)
 
     def find(self, target: str) -> LastReports | None:
-        """Return what is known of the node that is asked there."""
+        """Return the reports of the node at ``target``."""
         return self._sightings.get(target)
 
     def miss(self, target: str, reason: str, now: float) -> None:
-        """Note that a node has not answered."""
+        """Record a failed poll."""
         sighting = self._sightings.get(target)
         if sighting is None:
             return
@@ -62,7 +61,7 @@ class NodeList:
             del self._sightings[target]
 
     def _is_expected(self, silent: LastReports, now: float) -> bool:
-        """Whether a silent node is still one of the cluster, or has broken off and its operator wants to know."""
+        """Return whether an unresponsive node is still a member, or crashed recently."""
         has_left = silent.report is None or silent.report.phase is NodePhase.DRAINING
         if not has_left and now < silent.since + _REMEMBERED:
             return True
@@ -71,7 +70,7 @@ class NodeList:
     def hear(
         self, target: str, report: GetReportResponse, now: float, doubts: Sequence[OpenTransactionReport] = ()
     ) -> None:
-        """Take a report, the nodes that it names, and the transactions that are in doubt there."""
+        """Record a node's report, the members that it lists, and its in-doubt transactions."""
         sighting = self._sightings.get(target)
         if sighting is None:
             return
@@ -84,10 +83,10 @@ class NodeList:
         self._meet(report.members, now)
 
     def _meet(self, members: Sequence[MemberReport], now: float) -> None:
-        """Have the nodes asked that another one names, unless they answer already."""
+        """Add the listed members that are not polled yet."""
         answering = {sighting.node_id for sighting in self._sightings.values() if sighting.answers}
         for member in members:
-            if member.node_id in answering or member.status == GONE or len(self._sightings) >= _MOST:
+            if member.node_id in answering or member.status == GONE or len(self._sightings) >= _MAX_NODES:
                 continue
             target = _target(member.address)
             if target is not None and target not in self._sightings:
@@ -95,13 +94,13 @@ class NodeList:
 
 
 def _is_replaced(other: LastReports, heard: LastReports) -> bool:
-    """Whether ``other`` is the node that was heard, by another name or at the address that it had before."""
+    """Return whether ``other`` is the same node as ``heard``, under another or an outdated address."""
     return other.is_the_same(heard) or (other.node_id == heard.node_id != "" and not other.answers)
 
 
-@lru_cache(2 * _MOST)  # each node names all of them, every second
+@lru_cache(2 * _MAX_NODES)  # every node lists all members, every second
 def _target(address: str) -> str | None:
-    """Return where a node is that another one names. It may name what it likes, and nothing but a host is asked."""
+    """Return a reported address if it is ``host:port``. Reports are untrusted, so other targets are ignored."""
     try:
         found = parse_address(address)
     except ConfigurationError:

@@ -1,4 +1,4 @@
-"""The screen of one node: all that its last report says."""
+"""The detail view of one node in ``orbit-net top``."""
 
 from __future__ import annotations
 
@@ -39,10 +39,10 @@ _ACTORS: Final = (
 
 
 def node_screen(sighting: LastReports, now: float) -> Screen:
-    """Return what is known of a node; one that does not answer any more has its last report."""
+    """Return the tables for a node's last report, even if the node no longer responds."""
     heading = [Cell(sighting.name), Cell(sighting.target)]
     if not sighting.answers:
-        failure, was_heard = sighting.failure or "not asked yet", sighting.report is not None
+        failure, was_heard = sighting.failure or "not polled yet", sighting.report is not None
         heading.append(silence(failure, now - sighting.since, was_heard=was_heard))
     report = sighting.report
     return Screen(heading, [] if report is None else list(_tables(sighting, report)))
@@ -73,7 +73,7 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
     for reason in report.degraded:
         yield "degraded", Cell(reason, tone=Tone.WARNING)
     if (raft := report.raft) is not None:
-        yield "role", Cell(f"{raft.role} in term {raft.term}, led by {raft.leader or 'nobody'}")
+        yield "role", Cell(f"{raft.role} in term {raft.term}, leader {raft.leader or 'unknown'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))
         yield "log", Cell(f"{last} entries, {committed} committed, {applied} applied")
     if (found := report.transactions) is not None:
@@ -92,7 +92,7 @@ def _doubt(transaction: OpenTransactionReport) -> list[Cell]:
 
 def _members(raft: RaftReport) -> Iterator[list[Cell]]:
     for member in raft.members:
-        # Others do not know how far a member is.
+        # Only the leader knows each member's progress.
         match = None
         if raft.role == "leader":
             match = raft.last_index if member.node_id == raft.leader else member.match_index

@@ -1,4 +1,4 @@
-"""What is known of one node: its last two reports, or why it gives none."""
+"""The polling state of one node: its last two status reports, or the error of the last poll."""
 
 from __future__ import annotations
 
@@ -11,56 +11,56 @@ if TYPE_CHECKING:
 
 
 GONE: Final = "STOPPED"
-"""What a directory says of a node that has left."""
+"""The directory status of a node that has shut down."""
 
 
 class LastReports:
-    """One node that is asked at ``target``; times are in seconds of whatever clock the caller has."""
+    """The last two reports of the node at ``target``. Times are seconds on the caller's clock."""
 
     __slots__ = ("_node_id", "asked", "before", "doubts", "failure", "is_named", "names", "report", "since", "target")
 
     def __init__(self, target: str, now: float, *, node_id: str = "", is_named: bool = False) -> None:
         self.target = target
         self.is_named = is_named
-        """Whether the user named it, and not another node."""
+        """Whether the user gave this target, as opposed to discovery."""
         self.report: GetReportResponse | None = None
-        """The last one; a node that does not answer now may have one."""
+        """The latest report, kept while the node does not respond."""
         self.before: GetReportResponse | None = None
-        """That before the last, unless the node has begun anew between the two."""
+        """The previous report, unless the node restarted in between."""
         self.doubts: Sequence[OpenTransactionReport] = ()
         """Its transactions in doubt, the oldest first."""
         self.failure = ""
-        """Why it does not answer; empty while it does."""
+        """The error of the last poll; empty if it succeeded."""
         self.since = now
-        """When it was last heard of, or first asked."""
+        """The time of the last response, or else of the first poll."""
         self.names: frozenset[str] = frozenset()
-        """The nodes of the cluster, as far as it knows."""
+        """The cluster members that this node lists."""
         self.asked = 0
-        """How often it has answered or failed to."""
+        """The number of completed polls."""
         self._node_id = node_id
 
     @property
     def node_id(self) -> str:
-        """The name of the node; empty until somebody has told it."""
+        """The node's name; empty until a report gives it."""
         return self._node_id if self.report is None else self.report.node_id
 
     @property
     def name(self) -> str:
-        """What to call it: its name, or where it is looked for."""
+        """The display name: the node's name, or else its address."""
         return self.node_id or self.target
 
     @property
     def answers(self) -> bool:
-        """Whether its last answer was one."""
+        """Whether the last poll succeeded."""
         return self.report is not None and not self.failure
 
     @property
     def interval(self) -> float | None:
-        """Seconds between its two reports, by its own clock: how long they were on their way makes no rate."""
+        """Seconds between the two reports on the node's own clock, so that network delay does not distort rates."""
         return None if self.report is None or self.before is None else self.report.uptime - self.before.uptime
 
     def hear(self, report: GetReportResponse, now: float) -> None:
-        """Take a report."""
+        """Record a report."""
         last = self.report
         goes_on = last is not None and last.node_id == report.node_id and report.uptime > last.uptime
         self.before = last if goes_on else None
@@ -73,16 +73,16 @@ class LastReports:
         self.asked += 1
 
     def miss(self, reason: str) -> None:
-        """Note that it has not answered."""
+        """Record a failed poll."""
         self.failure = reason or "no answer"
         self.asked += 1
 
     def is_the_same(self, other: LastReports) -> bool:
-        """Whether both are one node, by two of its names: of localhost and of its address, say."""
+        """Return whether both are the same node under two addresses, such as ``localhost`` and its IP address."""
         mine, theirs = self.report, other.report
         if mine is None or theirs is None:
             return False
         return (mine.namespace, mine.node_id, mine.address) == (theirs.namespace, theirs.node_id, theirs.address)
 
     def __repr__(self) -> str:
-        return f"<Sighting of {self.name} at {self.target}, {self.failure or 'answers'}>"
+        return f"<LastReports of {self.name} at {self.target}, {self.failure or 'responding'}>"

@@ -1,4 +1,4 @@
-"""What the reports of a cluster's nodes come to, in numbers: for the screen, and for programs as JSON."""
+"""Aggregates node reports into the cluster figures that ``orbit-net status`` prints as tables or JSON."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 
 
 _OPERATORS: Final = "orbit.node.OperatorService/"
-"""We ask by it ourselves: an idle node would never seem to be idle."""
+"""Excluded from the traffic figures, because polling would make an idle node look busy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFigures:
-    """A node; None stands for what it does not tell, or has not."""
+    """The figures of one node. None means unknown or not applicable."""
 
     name: str
     target: str
     answers: bool
     failure: str = ""
-    """Why it does not answer."""
+    """The error of the last poll."""
     silent: float = 0.0
-    """Seconds since it was heard of last; or, if it never was, since it was asked first."""
+    """Seconds since the last response, or else since the first poll."""
     was_heard: bool = False
-    """Whether it has ever answered here."""
+    """Whether the node has ever responded."""
     phase: str = ""
     not_ready: Sequence[str] = ()
     slow_turns: Sequence[str] = ()
@@ -44,35 +44,35 @@ class NodeFigures:
     role: str | None = None
     term: int | None = None
     apply_lag: int | None = None
-    """Entries that are committed and that its state machine has not seen."""
+    """Committed entries that the state machine has not applied."""
     replication_lag: int | None = None
-    """Entries of the leader that it is not known to have."""
+    """Entries in the leader's log that this node has not acknowledged."""
     traffic: Traffic = field(default_factory=Traffic)
     actors: int | None = None
     invocations: float | None = None
-    """Of its actors, in a second; they come over streams, so they are no calls of their own."""
+    """Actor invocations per second. They travel on streams, so they are not counted as calls."""
     in_doubt: int | None = None
     oldest_in_doubt: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overview:
-    """A cluster."""
+    """The figures of a whole cluster."""
 
     nodes: Sequence[NodeFigures]
     leader: str | None
-    """Who leads in the newest term that a node tells of, by what any node of that term says."""
+    """The leader of the highest reported term."""
     term: int | None
     links: Sequence[LinkFigures]
     actors: Sequence[ActorFigures]
 
 
 def overview(sightings: Iterable[LastReports], now: float) -> Overview:
-    """Return the numbers of a cluster; ``now`` is of the clock of the sightings."""
+    """Return the figures of a cluster. ``now`` is on the same clock as the reports."""
     sightings = list(sightings)
     heard = [(sighting, sighting.report) for sighting in sightings if sighting.report is not None and sighting.answers]
     rafts = [report.raft for _, report in heard if report.raft is not None]
-    # One that was cut off may still take itself for the leader, in a term that has passed.
+    # A partitioned node may still consider itself the leader of an old term.
     term = max((raft.term for raft in rafts), default=None)
     newest = [raft for raft in rafts if raft.term == term]
     leading = next((raft for raft in newest if raft.role == "leader"), None)
@@ -86,7 +86,7 @@ def overview(sightings: Iterable[LastReports], now: float) -> Overview:
 
 
 def known(seconds: float) -> float | None:
-    """Return a time that a node tells, None if it is no number of seconds."""
+    """Return a reported duration, or None if it is not finite."""
     return seconds if isfinite(seconds) else None
 
 
@@ -97,7 +97,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
             name=sighting.name,
             target=sighting.target,
             answers=False,
-            failure=sighting.failure or "not asked yet",
+            failure=sighting.failure or "not polled yet",
             silent=max(0.0, now - sighting.since),
             was_heard=report is not None,
         )
@@ -115,7 +115,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         actors=sum(actor.active for actor in report.actors),
         invocations=None if sighting.interval is None else sum(one.invocations or 0.0 for one in actors_of([sighting])),
     )
-    # A message is false when all in it is nothing, so "is not None" everywhere.
+    # An empty message is falsy, so compare with None.
     if (raft := report.raft) is not None:
         figures = replace(
             figures,
@@ -130,10 +130,10 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
 
 
 def phase_name(phase: int) -> str:
-    """Return what a node is doing, in a word."""
+    """Return the lower-case name of a node's lifecycle phase."""
     try:
         return str(NodePhase(phase).name).lower()
-    except ValueError:  # of a newer node
+    except ValueError:  # a value from a newer release
         return "unspecified"
 
 
@@ -148,7 +148,7 @@ def _replication_lag(node_id: str, leading: RaftReport | None) -> int | None:
 
 
 def _served(report: GetReportResponse | None) -> Totals:
-    """Return all calls that a node has answered."""
+    """Return the totals of all calls that a node has served."""
     methods = [] if report is None else report.methods
     own = (method for method in methods if not method.method.lstrip("/").startswith(_OPERATORS))
     return sum(map(totals_of, own), Totals())

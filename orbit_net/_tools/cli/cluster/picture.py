@@ -1,4 +1,4 @@
-"""Screens as lines of rich, which knows how wide letters are and what colours a terminal has."""
+"""Renders the tables of ``orbit-net status`` and ``top`` with rich, which handles character widths and colours."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _STYLES: Final = {Tone.PLAIN: "", Tone.GOOD: "green", Tone.WARNING: "yellow", Tone.BAD: "bold red"}
 _GAP: Final = "  "
 _NARROW: Final = 24
-"""Letters of a text that are shown where there is no room for all, but in the last column."""
+"""The width to which text columns, except the last, shrink on a narrow terminal."""
 
 
 def heading_line(cells: Iterable[Cell]) -> Text:
@@ -31,7 +31,7 @@ def heading_line(cells: Iterable[Cell]) -> Text:
 
 
 def _text(cell: Cell) -> Text:
-    # A Text has no markup, and nothing in it acts on the terminal: whatever a peer calls itself is only shown.
+    # Text has no markup and control characters are escaped, so a peer's text cannot act on the terminal.
     return Text(printable(cell.text), _STYLES[cell.tone])
 
 
@@ -57,7 +57,7 @@ def table_lines(table: TextTable, width: int | None = None, chosen: str = "") ->
 
 
 def _widths(columns: Sequence[Column], rows: Sequence[Sequence[Text]], room: int | None) -> dict[int, int]:
-    """Return how wide the columns are that fit into ``room``, by their place."""
+    """Return the width of each column that fits into ``room``, by index."""
     widths = {
         place: max(cell_len(column.title), *(cell_len(row[place].plain) for row in rows))
         for place, column in enumerate(columns)
@@ -98,10 +98,9 @@ def _line(cells: Sequence[Text], columns: Sequence[Column], widths: dict[int, in
 
 
 class Picture:
-    """What fills a terminal: the heading, as many lines of the tables as there is room for, and what the keys do.
+    """A full-screen renderable: the heading, the visible lines of the tables, and the key help.
 
-    ``first`` is the first line that is wanted, and after drawing the one that was shown; the row of the node ``chosen``
-    is always there.
+    ``first`` is the scroll position, which rendering adjusts so that the row of the node ``chosen`` stays visible.
     """
 
     def __init__(self, screen: Screen, keys: str, *, chosen: str = "", first: int = 0) -> None:

@@ -1,4 +1,4 @@
-"""Tables of text: what a screen shows, before anybody knows how it is drawn."""
+"""The table model of ``orbit-net status`` and ``top``, independent of rendering."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Tone(Enum):
-    """What a text means for whoever looks at it."""
+    """The severity of a cell, which sets its colour."""
 
     PLAIN = auto()
     GOOD = auto()
@@ -20,7 +20,7 @@ class Tone(Enum):
 
 
 class Cell(NamedTuple):
-    """A text of which nothing is trusted, and what it is sorted by: None comes last."""
+    """A table cell: untrusted text and a sort key. None sorts last."""
 
     text: str
     order: float | str | None = None
@@ -28,16 +28,16 @@ class Cell(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A column; numbers stand on the right, and the greatest comes first when rows are sorted by it."""
+    """A table column. Numeric columns are right-aligned and sort in descending order."""
 
     title: str
     is_number: bool = False
     spare: int = 0
-    """Where the screen is too narrow, columns are left out, the greatest number first; 0 stays."""
+    """On a narrow screen, columns are dropped from the highest value down; 0 is never dropped."""
 
 
 class Row(NamedTuple):
-    """Cells, one for each column, and the node that the row is about, if it can be looked into."""
+    """A table row, and the target of the node that selecting it opens, if any."""
 
     cells: Sequence[Cell]
     target: str = ""
@@ -52,7 +52,7 @@ class TextTable:
     rows: Sequence[Row]
 
     def sorted_by(self, column: int, *, is_reversed: bool) -> TextTable:
-        """Return it with its rows in the order of a column, which is marked; what has no value there comes last."""
+        """Return the table sorted by a column, which is marked. Rows without a value come last."""
         column %= len(self.columns)
         sorting = self.columns[column]
         descending = sorting.is_number != is_reversed
@@ -66,12 +66,12 @@ class TextTable:
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """What is shown: a line on top, and tables."""
+    """One screen: a heading line and tables."""
 
     heading: Sequence[Cell]
     tables: Sequence[TextTable]
 
     @property
     def targets(self) -> list[str]:
-        """The nodes that can be looked into, from top to bottom."""
+        """The targets of the selectable nodes, from top to bottom."""
         return [row.target for table in self.tables for row in table.rows if row.target]

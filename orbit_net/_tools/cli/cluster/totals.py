@@ -1,4 +1,4 @@
-"""What was counted since something began, and what that means for one second of now."""
+"""Converts cumulative call counters and latency histograms to rates and quantiles."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """What went through something between two reports; None for what they do not tell."""
+    """The traffic between two reports. None means unknown."""
 
     calls: float | None = None
-    """In a second."""
+    """Calls per second."""
     errors: float | None = None
-    """Those of them that failed."""
+    """Failed calls per second."""
     median: float | None = None
-    """Seconds that half of them took at most."""
+    """The median latency in seconds."""
     slow: float | None = None
-    """Seconds that 99 of 100 took at most."""
+    """The 99th percentile latency in seconds."""
 
 
 _UNKNOWN: Final = Traffic()
 _LEAST: Final = 0.01
-"""Seconds between two reports that make a rate."""
+"""The minimum seconds between two reports from which a rate is computed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """Calls that have ended, and how many of them took how long."""
+    """Cumulative counts of finished calls and errors, with a latency histogram."""
 
     calls: int = 0
     errors: int = 0
@@ -42,13 +42,13 @@ class Totals:
 
     @classmethod
     def of(cls, outcomes: Mapping[str, int], good: str, latency: LatencyReport | None = None) -> Totals:
-        """Return those of calls by outcome, of which one is the ``good`` one."""
+        """Build totals from counts by outcome. Every outcome except ``good`` is an error."""
         calls = sum(outcomes.values())
         return cls.with_latency(calls, calls - outcomes.get(good, 0), latency)
 
     @classmethod
     def with_latency(cls, calls: int, errors: int, latency: LatencyReport | None) -> Totals:
-        """Return those of so many calls; a histogram that is none is left out."""
+        """Build totals from counts. A malformed histogram is ignored."""
         if latency is None or len(latency.counts) != len(latency.bounds) + 1:
             return cls(calls, errors)
         bounds = tuple(latency.bounds)
@@ -57,7 +57,7 @@ class Totals:
         return cls(calls, errors, bounds, tuple(latency.counts))
 
     def __add__(self, other: Totals) -> Totals:
-        """Return those of both together; histograms of different bounds have no sum."""
+        """Add two totals. Histograms with different bounds are dropped."""
         calls, errors = self.calls + other.calls, self.errors + other.errors
         if not self.counts or not other.counts:
             return Totals(calls, errors, self.bounds or other.bounds, self.counts or other.counts)
@@ -66,12 +66,12 @@ class Totals:
         return Totals(calls, errors, self.bounds, tuple(map(int.__add__, self.counts, other.counts)))
 
     def traffic(self, before: Totals | None, seconds: float | None) -> Traffic:
-        """Return what a second had, of the ``seconds`` since ``before``; None where there was no report before."""
+        """Return the traffic in the ``seconds`` since the totals ``before``; ``seconds`` is None for a first report."""
         if seconds is None or seconds < _LEAST:
             return _UNKNOWN
         before = before or Totals()
-        # What counts less than before has begun anew, a link to a node that came back say: all of it is new then, as
-        # Prometheus's rate() takes it.
+        # A counter that decreased was reset, for example by a reconnection. Count from zero, as Prometheus's rate()
+        # does.
         if self.calls < before.calls or self.errors < before.errors:
             before = Totals()
         counts = self.counts
@@ -86,7 +86,7 @@ class Totals:
 
 
 def _quantile(bounds: tuple[float, ...], counts: tuple[int, ...], share: float) -> float | None:
-    """Return what so many took at most, evenly spread within a bound, as Prometheus's histogram_quantile() does."""
+    """Return a quantile by linear interpolation within its bucket, like Prometheus's histogram_quantile()."""
     rank = share * sum(counts)
     if not rank or not bounds:
         return None
@@ -95,4 +95,4 @@ def _quantile(bounds: tuple[float, ...], counts: tuple[int, ...], share: float) 
         if passed + count >= rank:
             return lower + (bound - lower) * (rank - passed) / count
         lower, passed = bound, passed + count
-    return bounds[-1]  # above the last bound: nobody knows how far
+    return bounds[-1]  # in the overflow bucket, which has no upper bound

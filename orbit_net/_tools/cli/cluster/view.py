@@ -1,4 +1,4 @@
-"""What the person at the screen looks at, and what each key does to it."""
+"""The interactive state of ``orbit-net top`` (selection, sorting, scrolling) and its key bindings."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
 
-KEYS: Final = "↑↓ choose   Enter look into   Esc back   s sort by next column   r reverse   q quit"
+KEYS: Final = "↑↓ select   Enter details   Esc back   s sort by next column   r reverse   q quit"
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """``chosen`` and ``inside`` are targets of nodes: a row stays chosen when the others are in another order."""
+    """The view state. ``chosen`` and ``inside`` are node targets, so the selection survives sorting."""
 
     chosen: str = ""
     inside: str = ""
-    """The node that is looked into; empty for the cluster."""
+    """The node whose details are shown; empty for the cluster overview."""
     sort: int = 0
     """The column that rows are sorted by."""
     is_reversed: bool = False
     line: int = 0
-    """The first line that is shown inside a node."""
+    """The scroll position in the detail view."""
     is_over: bool = False
 
     def press(self, key: str, targets: Sequence[str]) -> View:
-        """Return what a key makes of it; ``targets`` are the rows of the nodes as they stand on the screen."""
+        """Return the view after a key press. ``targets`` are the nodes in screen order."""
         action = _ACTIONS.get(key)
         return self if action is None else action(self, targets)
 

@@ -1,4 +1,4 @@
-"""Asks the nodes of a cluster how they are, each by itself, again and again."""
+"""Polls the status report of each cluster node, independently and periodically."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ if TYPE_CHECKING:
 
 
 _DOUBTS: Final = 50
-"""Transactions in doubt that are asked for: a screen has no room for more."""
+"""The maximum number of in-doubt transactions to request; no more fit on a screen."""
 
 _STATUSES: Final = {
-    Status.UNIMPLEMENTED: "it tells operators nothing: it has no orbit.node.OperatorService",
-    Status.DEADLINE_EXCEEDED: "it takes too long",
+    Status.UNIMPLEMENTED: "the server does not implement orbit.node.OperatorService",
+    Status.DEADLINE_EXCEEDED: "the request timed out",
 }
 
 
 class ClusterWatch:
-    """Keeps a census up to date, every ``interval`` seconds; a node has ``patience`` seconds to answer.
+    """Polls each node of ``census`` every ``interval`` seconds, with a timeout of ``patience`` seconds.
 
-    Each node has a task and a connection of its own, so that one that does not answer delays no other. ``open_channel``
-    makes a channel for a target; what it raises for one that the user has named is raised here.
+    Each node has its own task and connection, so an unresponsive node delays no other. ``open_channel`` creates the
+    channel for a target; its errors for the user's own targets are raised by the constructor.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class ClusterWatch:
     ) -> None:
         self.census = census
         self.changed = Signal()
-        """Set when a node has answered, or failed to."""
+        """Set after each poll."""
         self._open_channel = open_channel
         self._interval = interval
         self._patience = patience
@@ -58,7 +58,7 @@ class ClusterWatch:
         self._asked: set[str] = set()
 
     async def run(self) -> None:
-        """Ask until cancelled."""
+        """Poll until cancelled."""
         async with anyio.create_task_group() as tasks:
             self._ask_all(tasks)
             await anyio.sleep_forever()
@@ -70,14 +70,14 @@ class ClusterWatch:
                 tasks.start_soon(self._ask, target, tasks)
 
     async def _ask(self, target: str, tasks: TaskGroup) -> None:
-        """Ask one node for as long as the census has it."""
+        """Poll one node while it is listed."""
         try:
             channel = self._channels.pop(target, None) or self._open_channel(target)
             async with channel:
                 stub = OperatorServiceStub(channel, metadata=self._metadata)
                 while target in self.census:
                     began = anyio.current_time()
-                    channel.connect_now()  # a node that has come back is not to wait for the delay of a long absence
+                    channel.connect_now()  # skip the reconnection backoff, so that a restarted node shows promptly
                     await self._ask_once(target, stub)
                     self._ask_all(tasks)
                     self.changed.set()
@@ -99,7 +99,7 @@ class ClusterWatch:
             self.census.hear(target, report, anyio.current_time(), doubts)
 
     async def _doubts(self, stub: OperatorServiceStub) -> Sequence[OpenTransactionReport]:
-        """Return the transactions whose decision a node waits for, the oldest first; none if it does not tell."""
+        """Return a node's in-doubt transactions, the oldest first; none if the request fails."""
         try:
             request = ListTransactionsRequest(in_doubt=True, limit=_DOUBTS)
             return (await stub.list_transactions(request, timeout=self._patience)).transactions

@@ -1,9 +1,9 @@
-"""What services and messages look like, for commands that have no generated code of them.
+"""Protobuf descriptors and dynamic messages, for commands that work without generated code.
 
-Descriptors come from the server (``reflection``), or from files (``files``); what they lack and everybody has is in
-``known_files``. ``symbols`` tells what a name stands for, ``schema`` finds it and makes message classes, ``method`` is
-what a call needs, and ``message_formats`` reads and writes messages. ``proto_text`` writes declarations as they stand
-in a ``.proto`` file, ``template`` has all fields of a message, and ``options`` is what a user says of all this.
+Descriptors come from server reflection (``reflection``) or from files (``files``); ``known_files`` adds Google's common
+protos. ``symbols`` indexes their names, ``schema`` looks names up and builds message classes, ``method`` describes a
+method, and ``message_formats`` parses and prints messages. ``proto_text`` prints declarations in ``.proto`` syntax,
+``template`` builds JSON templates, and ``options`` has the command-line options.
 """
 
 from orbit_net._tools.cli.schema.method import DescribedMethod, find_method

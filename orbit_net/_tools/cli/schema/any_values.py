@@ -1,4 +1,4 @@
-"""What is in an Any, made known before it is shown: its type may be one that nobody has mentioned yet."""
+"""Resolves the types packed in ``google.protobuf.Any`` fields before a message is printed."""
 
 from __future__ import annotations
 
@@ -22,10 +22,9 @@ _MAX_DEPTH: Final = 100
 
 
 async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:
-    """Have the types of all Anys in ``message`` in the pool of ``schema``.
+    """Load the type of every Any in ``message`` into the pool of ``schema``.
 
-    One that cannot be found is replaced by a message whose JSON tells its type, an error and its bytes, as grpcurl
-    does.
+    As in grpcurl, an Any of an unknown type is replaced by a message with its type URL, an error and its bytes.
     """
     for value in _values_in(message):
         if depth >= _MAX_DEPTH:
@@ -35,7 +34,7 @@ async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:
             continue
         try:
             kind = None if await schema.find(name) is None else await schema.message_class(name)
-        except (Failure, RpcError):  # the call has failed, perhaps, because its time was up
+        except (Failure, RpcError):  # the call's deadline may have expired already
             kind = None
         if kind is None:
             await _replace(schema, value, name)
@@ -63,7 +62,7 @@ def _unknown() -> Any:
 
 
 def _values_in(message: Any) -> Iterator[Any]:
-    """Yield the Anys of a message, but for those inside of others."""
+    """Yield the outermost Any values of a message."""
     if message.DESCRIPTOR.full_name == "google.protobuf.Any":
         yield message
         return

@@ -18,7 +18,7 @@ __all__ = ["DescriptorFiles", "read_protos", "read_protosets"]
 
 
 class DescriptorFiles:
-    """A source that has all it will ever have."""
+    """A descriptor source with a fixed set of files."""
 
     def __init__(self, files: Iterable[bytes]) -> None:
         protos = [FileDescriptorProto.FromString(file) for file in files]
@@ -50,14 +50,14 @@ def read_protosets(paths: Iterable[Path]) -> Iterable[bytes]:
             raise Failure(f"--protoset {path}: {error.strerror}") from error
         except DecodeError:
             raise Failure(
-                f"--protoset {path} is no set of descriptors: protoc --descriptor_set_out makes one"
+                f"--protoset {path} is not a descriptor set; create one with protoc --descriptor_set_out"
             ) from None
         for file in files:
             yield file.SerializeToString()
 
 
 def read_protos(paths: Sequence[str], folders: Sequence[Path]) -> Sequence[bytes]:
-    """Return what ``.proto`` files declare, and what they import; raises CompileError with the place of a mistake."""
+    """Return the descriptors of ``.proto`` files and their imports. Raises CompileError."""
     from orbit_net.compiler.frontend import read_protos  # noqa: PLC0415
     from orbit_net.compiler.inputs import find_inputs  # noqa: PLC0415 - the compiler takes long to load
 

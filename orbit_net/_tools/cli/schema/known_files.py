@@ -1,4 +1,4 @@
-"""The files that Google publishes for everybody: servers that import them do not always have them at hand."""
+"""Descriptors of Google's common protos, as a fallback for servers whose reflection omits them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ _HOMES: Final = {
     "google.protobuf": ("any", "duration", "empty", "field_mask", "struct", "timestamp", "wrappers", "type", "api"),
     "google.rpc": ("error_details", "status", "code", "http"),
 }
-"""Where the messages of a package are."""
+"""The files of each package."""
 
 
 def known_file(name: str) -> bytes | None:
-    """Return a serialized FileDescriptorProto by the name that others import it by."""
+    """Return the serialized FileDescriptorProto with this import path, or None."""
     if not name.startswith("google/"):
         return None
     try:
@@ -25,7 +25,7 @@ def known_file(name: str) -> bytes | None:
 
 
 def known_file_of(symbol: str) -> bytes | None:
-    """Return the file that has a message."""
+    """Return the serialized file that declares a message, or None."""
     package, _, name = symbol.rpartition(".")
     for home in _HOMES.get(package, ()):
         module = import_module(f"{package}.{home}_pb2")

@@ -1,4 +1,4 @@
-"""Messages out of bytes of others."""
+"""Parses received bytes as a dynamic protobuf message, with a clear error if they do not match."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from orbit_net._tools.cli.failure import Failure
 
 
 def parsed(kind: Any, data: bytes) -> Any:
-    """Return the message of a class in ``data``; raises :class:`Failure` if there is none."""
+    """Parse ``data`` as a message of the class ``kind``. Raises :class:`Failure`."""
     try:
         return kind.FromString(data)
     except DecodeError:
-        text = f"the server sent {len(data)} bytes that are no {kind.DESCRIPTOR.full_name}"
-        raise Failure(f"{text}: are its descriptors those of the server?") from None
+        text = f"the server sent {len(data)} bytes that are not a valid {kind.DESCRIPTOR.full_name}"
+        raise Failure(f"{text}: check that the descriptors match the server's") from None

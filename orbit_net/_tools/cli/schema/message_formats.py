@@ -1,4 +1,4 @@
-"""Messages as people read and write them: JSON, and protobuf's text format."""
+"""Parses and prints dynamic messages as JSON or in protobuf's text format."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ class MessageFormat(Protocol):
     """Reads requests and writes replies."""
 
     def split(self) -> Any:
-        """Return what takes text and yields documents: see :class:`JsonDocuments`."""
+        """Return a splitter of text into documents, like :class:`JsonDocuments`."""
 
     async def read(self, document: Document, kind: Any) -> Any:
-        """Return the message of a class that a document holds; raises :class:`Failure` that tells the place."""
+        """Parse a document as a message of the class ``kind``. Raises :class:`Failure` with the position."""
 
     async def write(self, message: Any) -> str:
         """Return the text of a message."""
@@ -52,7 +52,7 @@ class JsonFormat:
         self._indent = 2 if is_pretty else None
 
     def split(self) -> JsonDocuments:
-        """Return what finds the ends of documents."""
+        """Return a splitter of text into documents."""
         return JsonDocuments()
 
     async def read(self, document: Document, kind: Any) -> Any:
@@ -74,7 +74,7 @@ class JsonFormat:
 
     def _failure(self, error: Exception, document: Document) -> Failure:
         if isinstance(error.__context__, JSONDecodeError):
-            return _failure_at(document, error.__context__.pos, f"this is no JSON: {error.__context__.msg}")
+            return _failure_at(document, error.__context__.pos, f"invalid JSON: {error.__context__.msg}")
         text = str(error)
         unknown, failed = _UNKNOWN_FIELD.search(text), _FAILED_FIELD.findall(text)
         key = unknown[2] if unknown else failed[-1] if failed else ""
@@ -100,7 +100,7 @@ class JsonFormat:
             )
         # For example a time beyond the year 9999, or deep messages within Anys.
         except (json_format.SerializeToJsonError, ValueError, TypeError, RecursionError) as error:
-            text = f"JSON has no form for this {message.DESCRIPTOR.full_name}; --format text has one: {error}"
+            text = f"cannot print this {message.DESCRIPTOR.full_name} as JSON; try --format text: {error}"
             raise Failure(text) from error
         return text
 
@@ -123,7 +123,7 @@ class TextFormat:
         self._schema = schema
 
     def split(self) -> _Records:
-        """Return what finds the ends of messages."""
+        """Return a splitter of text into messages."""
         return _Records()
 
     async def read(self, document: Document, kind: Any) -> Any:
@@ -132,7 +132,7 @@ class TextFormat:
         try:
             text_format.Parse(document.text, message, descriptor_pool=self._schema.pool)
         except (text_format.ParseError, RecursionError) as error:
-            raise Failure(f"the request is no text of a {kind.DESCRIPTOR.full_name}: {error}") from error
+            raise Failure(f"the request is not a valid {kind.DESCRIPTOR.full_name} in text format: {error}") from error
         return message
 
     async def write(self, message: Any) -> str:

@@ -1,4 +1,4 @@
-"""A method of a service, ready to be called."""
+"""Looks up a gRPC method in the descriptors, with the message classes needed to call it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class DescribedMethod:
-    """What a call needs to know; the classes are google.protobuf's, made from descriptors."""
+    """A method and its google.protobuf message classes, built from descriptors."""
 
     name: str
     """``package.Service.Method``."""
@@ -26,32 +26,32 @@ class DescribedMethod:
     request_type: Any
     reply_type: Any
     text: str
-    """How it stands in its ``.proto`` file."""
+    """The method's declaration in ``.proto`` syntax."""
 
     @property
     def path(self) -> str:
-        """What the call is sent to: ``/package.Service/Method``."""
+        """The request path, ``/package.Service/Method``."""
         service, _, name = self.name.rpartition(".")
         return f"/{service}/{name}"
 
     def reply(self, data: bytes) -> Any:
-        """Return the reply in ``data``; raises :class:`Failure` if it is none."""
+        """Parse a response. Raises :class:`Failure` if it is invalid."""
         return parsed(self.reply_type, data)
 
 
 async def find_method(schema: Schema, given: str) -> DescribedMethod:
-    """Return the method ``package.Service/Method``; a dot will do as well.
+    """Return the method ``package.Service/Method`` (or ``package.Service.Method``).
 
-    Raises :class:`Failure` that names the nearest if there is none.
+    Raises :class:`Failure`, with the closest name, if it does not exist.
     """
     service, slash, name = given.strip("/").rpartition("/")
     if not slash:
         service, _, name = given.rpartition(".")
     if not service or not name:
-        raise Failure(f"{given!r} is no method: package.Service/Method")
+        raise Failure(f"invalid method {given!r}: expected package.Service/Method")
     found = await schema.require(service)
     if found.kind != "a service":
-        raise Failure(f"{service} is {found.kind}, and no service")
+        raise Failure(f"{service} is {found.kind}, not a service")
     symbol = await schema.find(f"{service}.{name}")
     if symbol is None:
         raise Failure(f"{service} has no method {name}{nearest(name, [each.name for each in found.proto.method])}")

@@ -1,4 +1,4 @@
-"""Options as they stand in a ``.proto`` file."""
+"""Prints the options of protobuf declarations in ``.proto`` syntax."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def option_lines(options: Any) -> Iterator[str]:
 
 
 def field_options(proto: Any) -> str:
-    """Return what stands in brackets behind a field or an enum value, nothing if it has no options."""
+    """Return the bracketed options of a field or enum value, or an empty string."""
     options = list(_options(proto.options))
     if getattr(proto, "default_value", ""):
         options.insert(0, ("default", _default(proto)))
@@ -59,6 +59,6 @@ def _quoted(value: str | bytes) -> str:
 
 
 def _json_name(name: str) -> str:
-    """Return the JSON name that a field has by itself: protoc's rule."""
+    """Return a field's default JSON name, by protoc's rule."""
     first, *others = name.split("_")
     return first + "".join(part[:1].upper() + part[1:] for part in others)

@@ -1,4 +1,4 @@
-"""What a user says about descriptors."""
+"""The command-line options that choose where descriptors come from: files or server reflection."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,9 +26,9 @@ class SchemaOptions:
 
 
 def open_schema(options: SchemaOptions, channel: Channel | None, calls: CallOptions) -> Schema:
-    """Return what ``options`` name, or what the server on ``channel`` tells of itself by calls with these options.
+    """Return the schema from the files in ``options``, or else from reflection on ``channel`` with ``calls``.
 
-    Raises :class:`Failure` and CompileError for files that are not usable, and without any source.
+    Raises :class:`Failure` or CompileError for unusable files, and :class:`Failure` if there is no source.
     """
     if options.protoset and options.proto:
         raise Failure("--proto and --protoset exclude each other", 2)
@@ -37,7 +37,7 @@ def open_schema(options: SchemaOptions, channel: Channel | None, calls: CallOpti
     if options.proto:
         return Schema(DescriptorFiles(read_protos(options.proto, options.import_path or ())))
     if channel is None:
-        raise Failure("name a server to ask, or files by --proto or --protoset", 2)
-    from orbit_net._tools.cli.schema.reflection import ReflectionSource  # noqa: PLC0415 - who has files does not ask
+        raise Failure("specify a server, or files with --proto or --protoset", 2)
+    from orbit_net._tools.cli.schema.reflection import ReflectionSource  # noqa: PLC0415 - not needed with files
 
     return Schema(ReflectionSource(channel, calls))

@@ -1,6 +1,6 @@
-"""Declarations as they stand in a ``.proto`` file, with their comments where the descriptors have them.
+"""Prints descriptors in ``.proto`` syntax, with their comments if the descriptors have them.
 
-The order is grpcurl's: methods by name, fields and values by number, then what is declared inside.
+The order is grpcurl's: methods by name, fields and values by number, then nested declarations.
 """
 
 from __future__ import annotations

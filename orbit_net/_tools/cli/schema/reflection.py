@@ -1,4 +1,4 @@
-"""Descriptors from the server itself: ``grpc.reflection.v1``, or by its older name ``v1alpha``."""
+"""Fetches descriptors by server reflection: ``grpc.reflection.v1``, falling back to ``v1alpha``."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 
 class ReflectionSource:
-    """Asks a server; ``options`` are those of each call."""
+    """A descriptor source that queries a server. ``options`` apply to each call."""
 
     def __init__(self, channel: Channel, options: CallOptions) -> None:
         self._stubs: list[Any] = [ServerReflectionStub(channel, **options), AlphaStub(channel, **options)]
 
     async def services(self) -> Sequence[str]:
-        """Return the services that the server tells of."""
+        """Return the names of the server's services."""
         answer = await self._ask(list_services="*")
         return sorted(service.name for service in answer.list_services_response.service)
 
@@ -42,11 +42,11 @@ class ReflectionSource:
         return files
 
     async def _ask(self, **question: str) -> Any:
-        """Return the answer, None if the server does not find what is asked for."""
+        """Return the response, or None for NOT_FOUND."""
         answer = await self._answer(question)
         failure = answer.error_response
         if failure is not None and failure.error_code != Status.NOT_FOUND.value:
-            raise Failure(f"the server's reflection fails: {failure.error_message}")
+            raise Failure(f"server reflection failed: {failure.error_message}")
         return None if failure is not None else answer
 
     async def _answer(self, question: dict[str, str]) -> Any:
@@ -59,7 +59,7 @@ class ReflectionSource:
             if error.status is not Status.UNIMPLEMENTED:
                 raise
             if len(self._stubs) == 1:
-                text = "the server has no reflection to tell of its messages: name them by --proto or --protoset"
+                text = "the server does not support reflection: pass --proto or --protoset"
                 raise Failure(text) from error
         del self._stubs[0]
         return await self._answer(question)

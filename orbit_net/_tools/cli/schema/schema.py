@@ -1,4 +1,4 @@
-"""What is known of services and messages, which grows as it is asked for."""
+"""A protobuf schema that loads descriptors from its source on demand."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Schema:
-    """Finds declarations and makes message classes; ``pool`` has the files whose messages were asked for."""
+    """Looks up declarations and builds message classes. ``pool`` has the files whose messages were needed."""
 
     def __init__(self, source: DescriptorSource) -> None:
         self._source = source
@@ -36,7 +36,7 @@ class Schema:
         return await self._source.services()
 
     async def find(self, name: str) -> Symbol | None:
-        """Return what a full name stands for; a source is asked for it once."""
+        """Return the declaration with a full name, or None. The source is queried once per name."""
         if name not in self._symbols and name not in self._missing:
             await self._look_for(name)
             if name not in self._symbols:
@@ -54,19 +54,19 @@ class Schema:
             outer = outer.rpartition(".")[0]
 
     async def require(self, name: str) -> Symbol:
-        """Return what a full name stands for; raises :class:`Failure` that names the nearest."""
+        """Return the declaration with a full name. Raises :class:`Failure`, with the closest name."""
         found = await self.find(name)
         if found is None:
             services = await self.services()
             for service in services:
                 await self.find(service)
-            raise Failure(f"there is no {name}{nearest(name, [*services, *self._symbols])}")
+            raise Failure(f"there is no symbol {name}{nearest(name, [*services, *self._symbols])}")
         return found
 
     async def with_options(self, symbol: Symbol) -> Symbol:
-        """Return a declaration with the options that others have invented, ``google.api.http`` for one.
+        """Return a declaration with its custom options, such as ``google.api.http``.
 
-        Who reads descriptors without knowing the extensions that its file imports does not see them.
+        They are visible only if the descriptor is parsed again with the extensions that its file imports.
         """
         with suppress(Failure, KeyError):  # without them, all the rest can still be shown
             await self._pool(symbol.file)
@@ -85,7 +85,7 @@ class Schema:
         return GetMessageClass(self.pool.FindMessageTypeByName(symbol.name))
 
     def add_file(self, file: Any) -> None:
-        """Add a FileDescriptorProto of our own making, unless it is there already."""
+        """Add a locally built FileDescriptorProto, unless it is present."""
         if file.name not in self._files:
             self._add([file.SerializeToString()])
 
@@ -116,13 +116,13 @@ class Schema:
         if name not in self._files:
             self._add(await self._source.files_called(name))
         if name not in self._files:
-            # An import that nobody has is mostly one for options, without which everything works: so it is empty, and
-            # if a message of it is needed, the pool says which.
+            # A missing import usually declares only options, so use an empty file. If a message from it is needed, the
+            # pool reports which.
             self._add([known_file(name) or FileDescriptorProto(name=name).SerializeToString()])
         return self._files[name]
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """Return the end of a sentence that names what was probably meant, or nothing."""
+    """Return a "did you mean" suffix for an error message, or an empty string."""
     found = get_close_matches(name, list(dict.fromkeys(known)), n=1)
     return f"; did you mean {found[0]}?" if found else ""

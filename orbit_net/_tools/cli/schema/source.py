@@ -1,4 +1,4 @@
-"""Where descriptors come from."""
+"""The interface of a source of protobuf descriptors: files or server reflection."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class DescriptorSource(Protocol):
-    """Gives serialized FileDescriptorProtos; raises :class:`Failure` when it cannot tell."""
+    """Provides serialized FileDescriptorProtos. Raises :class:`Failure` if a lookup fails."""
 
     async def services(self) -> Sequence[str]:
         """Return the full names of the services."""

@@ -1,4 +1,4 @@
-"""What the names in a file stand for."""
+"""Lists the symbols (messages, enums, services, fields) that a FileDescriptorProto declares."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Symbol:
-    """A name of a file, and what it stands for; ``kind`` has an article: "a message", "an enum value"."""
+    """A declaration and its full name. ``kind`` includes the article: "a message", "an enum value"."""
 
     name: str
     kind: str
     proto: Any
     """Its DescriptorProto, FieldDescriptorProto, …"""
     path: tuple[int, ...]
-    """Where it is in its file, as SourceCodeInfo has it: numbers of fields and places in them."""
+    """Its SourceCodeInfo path: alternating field numbers and indexes."""
     file: Any
     """The FileDescriptorProto."""
 
 
 def symbols_of(file: Any) -> Iterator[Symbol]:
-    """Yield all that a FileDescriptorProto declares, outer things before what is in them."""
+    """Yield all declarations of a FileDescriptorProto, each before its nested ones."""
     prefix = f"{file.package}." if file.package else ""
     for number, message in enumerate(file.message_type):
         yield from _in_message(file, message, prefix, (4, number))

@@ -1,4 +1,4 @@
-"""A message with all its fields, to be filled in."""
+"""Builds a JSON template of a message with all its fields, for ``describe --msg-template``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def template(schema: Schema, name: str) -> str:
 
 def _fill(message: Any, outer: tuple[str, ...]) -> None:
     kind = message.DESCRIPTOR
-    if kind.full_name in outer:  # a message that has itself has no end
+    if kind.full_name in outer:  # stop at a recursive type
         return
     if kind.full_name == "google.protobuf.Any":
         message.type_url = "type.googleapis.com/google.protobuf.Empty"
