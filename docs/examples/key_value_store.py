@@ -72,7 +72,7 @@ async def main() -> None:
                     node.transport.update_node_address(node_id, address)
 
             # A node with an empty log cannot vote until it has caught up.
-            while any(node.consensus.newcomers for node in nodes.values()):  # noqa: ASYNC110 - there is no event to wait for
+            while any(node.consensus.catching_up for node in nodes.values()):  # noqa: ASYNC110 - there is no event to wait for
                 await anyio.sleep(0.01)
 
             leader, _ = await ask_leader(nodes, lambda values: values.put("colour", "green"))

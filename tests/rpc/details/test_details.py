@@ -82,7 +82,7 @@ def test_a_message_without_a_name():
     class Loose(betterproto2.Message):
         pass
 
-    with pytest.raises(EncodeError, match="Loose .* pack it in an Any"):
+    with pytest.raises(EncodeError, match=r"Loose .* pack it in an Any"):
         encoded([Loose()])
 
 

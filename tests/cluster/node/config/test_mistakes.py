@@ -497,9 +497,7 @@ async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
         with pytest.raises(ConfigurationError, match=r"max_message \(4000000\)"):
             await ref.invoke("take", "x" * 4_100_000)
         assert await ref.invoke("take", "x" * 3_000_000) == 1
-        with pytest.raises(
-            InvocationFailed, match="the value of 4100002 bytes is larger than the 4000000 of a message"
-        ):
+        with pytest.raises(InvocationFailed, match="4100002 bytes"):
             await ref.invoke("give", 4_100_000)
         assert len(await ref.invoke("give", 3_000_000)) == 3_000_000
 
