@@ -1,4 +1,4 @@
-"""``orbit-net gen``: from ``.proto`` files to Python."""
+"""``orbit-net gen``: generate Python code from ``.proto`` files."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _folder(given: str) -> Path:
-    if not given:  # which would be the working directory: mostly, some variable was not set
+    if not given:  # it would mean the working directory, and is usually an unset variable
         raise argparse.ArgumentTypeError("the name of the folder is empty")
     return Path(given)
 
@@ -93,38 +93,38 @@ def run(options: argparse.Namespace) -> int:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)
     except OSError as error:
         place = "" if error.filename is None else f" ({error.filename})"
-        text = f"--out {options.out} is no folder that can be written to: {error.strerror}{place}"
+        text = f"cannot write to --out {options.out}: {error.strerror}{place}"
         return _report([f"orbit-net gen: {text}"])
 
 
 def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:
-    from orbit_net.compiler import differences  # noqa: PLC0415
+    from orbit_net.compiler import changed_files  # noqa: PLC0415
 
-    changed = differences(files, options.out, prune=options.prune)
+    changed = changed_files(files, options.out, prune=options.prune)
     return _report(f"{options.out / name}: {_state(options.out / name, name in files)}" for name in changed)
 
 
 def _state(path: Path, is_wanted: bool) -> str:
     if not is_wanted:
-        return "no proto gives it any more"
+        return "stale: no proto generates it"
     return "out of date" if path.exists() else "missing"
 
 
 def _write(files: Mapping[str, str], options: argparse.Namespace) -> int:
-    from orbit_net.compiler import leftovers, losses, write  # noqa: PLC0415
+    from orbit_net.compiler import files_losing_messages, stale_files, write  # noqa: PLC0415
 
-    lost = losses(files, options.out)
+    lost = files_losing_messages(files, options.out)
     for name in write(files, options.out, prune=options.prune):
         print(printable(str(options.out / name)))
     for name, protos in lost.items():
         _report([f"{options.out / name}: now without {', '.join(protos)}, which this run was not given"])
-    for name in leftovers(files, options.out):
-        _report([f"{options.out / name}: no proto of this run gives it; --prune removes it"])
+    for name in stale_files(files, options.out):
+        _report([f"{options.out / name}: stale: no proto of this run generates it; --prune removes it"])
     return 0
 
 
 def _report(lines: Iterable[str]) -> int:
-    """Print what there is to say on standard error, and return the exit status: 0 if that is nothing."""
+    """Print lines on standard error. Return the exit status: 1 if there were any."""
     status = 0
     for line in lines:
         print(printable(line), file=sys.stderr)

@@ -180,7 +180,7 @@ async def test_a_member_that_is_not_started():
 
 async def test_an_answer_is_not_endless(monkeypatch):
     """What would take the node's time from everybody else is refused, with what to do; a number is not."""
-    monkeypatch.setattr("orbit_net._cluster.keyspace.services.key_value._LARGEST", 3)
+    monkeypatch.setattr("orbit_net._cluster.keyspace.services.key_value._MAX_KEYS", 3)
     every = {"key": b"\0", "range_end": b"\0"}
     async with keyspace_cluster() as cluster:
         kv = KvStub(cluster["a"].channel)
@@ -219,7 +219,7 @@ async def test_members_change():
             assert (await refusal(stub.member_add(MemberAddRequest(peer_ur_ls=urls))))[0] is Status.INVALID_ARGUMENT
         away = await refusal(stub.member_add(MemberAddRequest(peer_ur_ls=["http://e:1"])))
         assert away[0] is Status.FAILED_PRECONDITION
-        assert "nothing answers at e:1" in away[1]
+        assert "e:1 does not respond" in away[1]
 
 
 async def test_the_leader_hands_over():

@@ -106,7 +106,7 @@ def test_tx(operated, capsys):
 
 
 def test_tx_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
-    monkeypatch.setattr("orbit_net._cluster.node.operator_service._MOST", 1)
+    monkeypatch.setattr("orbit_net._cluster.node.operator_service._MAX_TRANSACTIONS", 1)
     for number in (8, 9):
         identity = TransactionId(f"{number}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), number)
         operated.prepare(purse(f"bob-{number}"), identity)
@@ -132,8 +132,8 @@ def test_an_actor_with_a_name_that_acts(operated, capsys):
 @pytest.mark.parametrize(
     ("arguments", "status", "text"),
     [
-        (["resolve", "4f2a"], 2, "say how it ends: --commit or --abort"),
-        (["show", "9"], 1, "has no transaction 9 that has not ended"),
+        (["resolve", "4f2a"], 2, "specify --commit or --abort"),
+        (["show", "9"], 1, "has no unfinished transaction 9"),
     ],
 )
 def test_a_mistake_with_tx(arguments, status, text, operated, capsys):
@@ -207,7 +207,7 @@ def test_a_value_that_acts(operated, capsys):
     ("actor", "arguments", "status", "text"),
     [
         ("Counter/x", "5", 2, "the arguments are 5; they must be an object or an array: '[5]'"),
-        ("Counter/x", "{", 2, "the arguments '{' are no JSON"),
+        ("Counter/x", "{", 2, "the arguments '{' are not valid JSON"),
         ("Counter/x", "[1, 2]", 1, "the arguments do not fit"),
         ("Nobody/x", "[]", 1, "Nobody"),
     ],
@@ -264,7 +264,7 @@ def test_config_check(tmp_path, capsys):
     file = tmp_path / "a.toml"
     file.write_text(FILE, "utf-8")
     assert main(["config", "check", str(file)]) == 0
-    assert capsys.readouterr() == (f"{file}: right\n", "")
+    assert capsys.readouterr() == (f"{file}: valid\n", "")
     file.write_text("[node]\nnmae = 'a'\n", "utf-8")
     assert main(["config", "check", str(file)]) == 1
     assert f"{file}:2: node.nmae is not known; the nearest is node.name" in capsys.readouterr().err
@@ -319,7 +319,7 @@ def test_serve(arguments, tmp_path, notices):
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True) as process:
         ready, status = notices()
         assert ready == "READY=1"
-        assert "serves on 127.0.0.1:" in status
+        assert "serving on 127.0.0.1:" in status
         if "--json" in arguments:
             assert notices() == ["WATCHDOG=1"]
         process.send_signal(signal.SIGTERM)
@@ -331,7 +331,7 @@ def test_serve(arguments, tmp_path, notices):
         assert process.returncode == 0
     assert "Traceback" not in errors
     if "--json" in arguments:
-        assert json.loads(errors.splitlines()[-1])["message"] == "default:a has ended"
+        assert json.loads(errors.splitlines()[-1])["message"] == "default:a has stopped"
 
 
 @pytest.mark.parametrize(
@@ -352,7 +352,7 @@ def test_nobody_has_to_be_told(monkeypatch, caplog, tmp_path):
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
     assert caplog.messages == []
     notify("READY=1")
-    assert "could not be told READY=1" in caplog.text
+    assert "failed to notify systemd" in caplog.text
 
 
 @pytest.mark.parametrize(

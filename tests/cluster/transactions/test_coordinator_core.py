@@ -304,12 +304,12 @@ def test_orders_that_cannot_be():
         vote(core, identity, A)
     with pytest.raises(TransactionRefused, match="duplicate operation"):
         core.add_operation(identity, TransactionOperation("0", B, "add"))
-    with pytest.raises(TransactionRefused, match="is not known"):
+    with pytest.raises(TransactionRefused, match="is unknown"):
         core.commit(TransactionId.generate(HERE), 0.0)
     core.commit(identity, 0.0)
     with pytest.raises(TransactionRefused, match="preparing"):
         core.commit(identity, 0.0)
-    with pytest.raises(TransactionRefused, match="preparing already"):
+    with pytest.raises(TransactionRefused, match="already preparing"):
         core.add_operation(identity, TransactionOperation("9", B, "add"))
     with pytest.raises(TransactionRefused, match="Account/b is not a participant"):
         vote(core, identity, B)
