@@ -1,4 +1,4 @@
-"""Load for a server, and how well it bears it: the engine of ``orbit-net bench``."""
+"""A gRPC load generator with latency statistics: the engine of ``orbit-net bench``."""
 
 from orbit_net._tools.benchmark.latencies import Bar, Latencies
 from orbit_net._tools.benchmark.repeated_call import RepeatedCall, StreamLimits

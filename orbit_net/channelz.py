@@ -1,4 +1,4 @@
-"""Channelz: what the channels, servers and connections of a process are doing, if they were put into a registry."""
+"""gRPC channelz: reports the state of registered channels, servers and connections."""
 
 from orbit_net._rpc.services.channelz.registry import ChannelzRegistry
 from orbit_net._rpc.services.channelz.service import Channelz

@@ -1,4 +1,4 @@
-"""Messages to bytes and back."""
+"""Message codecs, which convert protobuf messages to bytes and back."""
 
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,7 @@
-"""Interceptors for everyday needs; :mod:`orbit_net.interceptor` says how they work and how to write your own.
+"""Ready-made interceptors. :mod:`orbit_net.interceptor` explains how to write your own.
 
-Those of a server stand in this order, the first one outermost: :class:`CallLogging`, :class:`DefaultDeadline`,
-:class:`BearerAuthentication`, :class:`ConcurrencyLimit`, and then those that are about what the handlers do.
+On a server, use this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
+:class:`BearerAuthentication`, :class:`ConcurrencyLimit`, and then the application's own.
 """
 
 from orbit_net._rpc.interceptors.authentication import BearerAuthentication, current_identity

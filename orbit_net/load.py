@@ -1,4 +1,4 @@
-"""Telling clients how busy a server is, so that they balance by it (ORCA, gRFC A51)."""
+"""ORCA load reports, by which clients balance calls (gRFC A51)."""
 
 from orbit_net._rpc.services.orca.metrics import LoadMetrics
 from orbit_net._rpc.services.orca.rate import Rate

@@ -1,4 +1,4 @@
-"""Server reflection: a server tells tools such as grpcurl which services it has, and what their messages look like."""
+"""gRPC server reflection, which describes a server's services and messages to tools such as grpcurl."""
 
 from orbit_net._rpc.services.reflection.service import Reflection
 

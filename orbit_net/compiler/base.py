@@ -1,4 +1,4 @@
-"""The text of a service base: what an implementation of a service derives from."""
+"""Generates the source of a service's base class, from which implementations derive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The whole build: from ``.proto`` files to the text of messages and stubs."""
+"""Runs the whole compiler: from ``.proto`` files to the Python source of messages and stubs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The text of a module of descriptors: what server reflection tells of the services beside it."""
+"""Generates the module with a package's file descriptors, which server reflection serves."""
 
 from __future__ import annotations
 

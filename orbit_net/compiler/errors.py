@@ -1,4 +1,4 @@
-"""The one exception of the compiler, and the mistakes that it tells of."""
+"""``CompileError``, and the diagnostics with source locations that it carries."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ class Mistake:
 
 @set_module("orbit_net.compiler")
 class CompileError(OrbitError):
-    """A ``.proto`` file or an option stops the generator; nothing was written.
+    """Code generation failed because of an invalid ``.proto`` file or option. Nothing was written.
 
-    The text has a line for each of ``mistakes``.
+    ``mistakes`` holds the diagnostics; the message has one line for each.
     """
 
     def __init__(self, *mistakes: Mistake | str) -> None:

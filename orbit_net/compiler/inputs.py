@@ -1,4 +1,4 @@
-"""Which ``.proto`` files are meant by files, folders and patterns, and where their imports are looked up."""
+"""Expands file, directory and glob arguments to ``.proto`` files, and determines their import roots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How to tell a generated file from one that somebody has written."""
+"""The header comment that marks a file as generated, so that hand-written files are never overwritten."""
 
 from __future__ import annotations
 

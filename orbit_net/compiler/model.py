@@ -1,4 +1,4 @@
-"""What a module of stubs says, before it is text."""
+"""The intermediate model of the services and methods from which stub modules are generated."""
 
 from __future__ import annotations
 

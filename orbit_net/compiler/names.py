@@ -1,4 +1,4 @@
-"""Who is called what inside a generated module, and what it must import for that.
+"""Allocates collision-free names and imports within a generated module.
 
 A name is given once, in this order: the classes that the module defines and their methods (an annotation inside a class
 looks there first), the messages, what we import for ourselves. So stubs and messages keep the names that their users

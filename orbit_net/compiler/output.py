@@ -1,4 +1,4 @@
-"""Generated files on disk, among files of others."""
+"""Writes, checks and prunes generated files in an output directory, leaving other files alone."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _POOL = "message_pool.py"
 
 
 def changed_files(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
-    """Return the names of the files that :func:`write` would create, change or remove, sorted.
+    """Return the sorted names of the files that :func:`write` would create, change or remove.
 
-    Raises CompileError for a name that leads out of ``directory``, by itself or by a symbolic link that lies there, and
-    for a file that somebody has written and that would be lost; NotADirectoryError for a folder that cannot be.
+    Raises CompileError if a name leads outside ``directory``, directly or through a symbolic link, or if a hand-written
+    file would be overwritten. Raises NotADirectoryError if a file is in the way of a directory.
     """
     above = next(path for path in (directory, *directory.parents) if path.exists())
     if not above.is_dir():
@@ -44,18 +44,17 @@ def changed_files(files: Mapping[str, str], directory: Path, *, prune: bool = Fa
 
 
 def stale_files(files: Mapping[str, str], directory: Path) -> list[str]:
-    """Return the names of the other files below ``directory`` that were generated into it, sorted.
+    """Return the sorted names of the generated files in ``directory`` that are not among ``files``.
 
-    They are from protos that are gone, or from another run. What somebody has written is not among them, nor is what
-    was generated into a folder below.
+    They come from deleted protos or from another run. Hand-written files and nested output directories are ignored.
     """
     return sorted(name for name in _generated(directory, directory) if name not in files)
 
 
 def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
-    """Return the names of the files that :func:`write` would replace by one without the messages of some protos.
+    """Return each file that :func:`write` would regenerate without some of its messages, with the protos concerned.
 
-    With these protos: they are gone, or were not given in this run. Google's, which come as imports, are not counted.
+    Those protos were deleted, or not passed to this run. Google's imported protos are not counted.
     """
     kept = {name: sources_of(text) for name, text in files.items()}
     found = {name: sources_of(_text(directory / name) or "") for name in files}
@@ -67,10 +66,10 @@ def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str
 
 
 def write(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
-    """Write the files that differ, and return the names of those changed; the others keep their time stamps.
+    """Write the generated files that have changed, and return their names. Unchanged files keep their timestamps.
 
-    ``prune`` also removes the :func:`stale_files`. Raises OSError where the disk does, and as :func:`changed_files`
-    before anything is written.
+    ``prune`` also removes the :func:`stale_files`. The checks of :func:`changed_files` run before anything is written.
+    Raises OSError if writing fails.
     """
     # What is the same is not written: a file with a new time is compiled again by all that depends on it.
     changed = changed_files(files, directory, prune=prune)

@@ -1,4 +1,4 @@
-"""The options of the plugin: what protoc passes on from ``--orbit_net_opt``, and buf from ``opt``."""
+"""Parses the protoc plugin's options, from ``--orbit_net_opt`` or buf's ``opt``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The protoc plugin ``protoc-gen-orbit_net``: stubs and service bases for orbit_net, and messages if it is asked to.
+"""The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
 Run by protoc as ``--orbit_net_out=DIR --orbit_net_opt=messages``, or by buf, it writes what ``orbit-net gen`` writes.
 Without ``messages`` it stands beside betterproto2's plugin and takes the same DIR: each package that has services gets

@@ -1,4 +1,4 @@
-"""The names that generated classes have already, asked of the classes that they derive from."""
+"""The attribute names that generated classes inherit, which fields and methods must not shadow."""
 
 from __future__ import annotations
 

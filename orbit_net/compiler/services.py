@@ -1,4 +1,4 @@
-"""The modules of stubs and service bases that are asked for, each with its descriptors and its blocking stubs."""
+"""Generates each package's service modules: async stubs and bases, blocking stubs, and descriptors."""
 
 from __future__ import annotations
 

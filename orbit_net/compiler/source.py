@@ -1,4 +1,4 @@
-"""The text of a generated module."""
+"""Assembles the source text of a generated module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The text of a stub class: what calls a service, from code that awaits or from code that blocks."""
+"""Generates the source of a client stub class, async or blocking."""
 
 from __future__ import annotations
 

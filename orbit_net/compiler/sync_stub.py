@@ -1,4 +1,4 @@
-"""The text of a module of blocking stubs: the classes beside it, for :mod:`orbit_net.sync`."""
+"""Generates the module of blocking stubs, for :mod:`orbit_net.sync`."""
 
 from __future__ import annotations
 

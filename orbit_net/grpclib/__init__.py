@@ -1,6 +1,6 @@
-"""The names of grpclib, for code that was written for it: it changes its imports (docs/migration/grpclib.md).
+"""The API of grpclib on top of orbit_net: existing code only changes its imports (docs/migration/grpclib.md).
 
-What is a plain value or type is grpclib's own; what connects, serves and waits is ours under its names, so it runs on
+Value types are grpclib's own. Channels and servers are orbit_net's under grpclib's names, so they run on
 asyncio and on trio. Code that grpclib's plugin has generated goes on importing grpclib, and works with both.
 """
 

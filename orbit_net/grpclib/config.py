@@ -1,4 +1,4 @@
-"""What may be set about a connection: grpclib's own, and what it means for ours."""
+"""grpclib's ``Configuration`` class, and its translation to orbit_net's channel and server settings."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def channel_settings(config: Configuration | None, authority: str | None = None)
 
 
 def server_settings(config: Configuration | None = None) -> ServerSettings:
-    """Return the settings of a server that bears what grpclib's does: slow readers, and clients that ping often."""
+    """Return server settings that tolerate what grpclib's server does: slow readers and frequent pings."""
     config = (config or Configuration()).__for_server__()
     private = _private(config)
     return ServerSettings(
@@ -58,5 +58,5 @@ def server_settings(config: Configuration | None = None) -> ServerSettings:
 
 
 def _private(config: Configuration) -> Mapping[str, Any]:
-    """Return the settings that grpclib calls its own affair, and people use all the same."""
+    """Return the configuration's fields, including the underscored ones that programs commonly set."""
     return {name.removeprefix("_"): value for name, value in vars(config).items()}

@@ -1,4 +1,4 @@
-"""Statuses, the four kinds of method, and how a service names its methods: grpclib's own."""
+"""Re-exports grpclib's ``Status``, ``Cardinality`` and ``Handler``."""
 
 from grpclib.const import Cardinality, Handler, Status
 

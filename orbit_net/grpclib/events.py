@@ -1,4 +1,4 @@
-"""Who listens to the calls of a channel or a server: grpclib's own."""
+"""Re-exports grpclib's call events and ``listen``, which work on our channels and servers."""
 
 from grpclib.events import (
     RecvInitialMetadata,

@@ -1,4 +1,4 @@
-"""What is raised: grpclib's own, of which the errors of orbit_net are kinds (:mod:`orbit_net.errors`)."""
+"""Re-exports grpclib's exceptions, from which those in :mod:`orbit_net.errors` derive."""
 
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 

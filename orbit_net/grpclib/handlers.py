@@ -1,4 +1,4 @@
-"""The handlers of a server, which are cancelled and answered as grpclib does both."""
+"""A server interceptor that gives handlers grpclib's cancellation and error semantics."""
 
 from __future__ import annotations
 
@@ -23,11 +23,10 @@ _NEVER: Final = float("inf")
 
 
 class Handlers:
-    """The interceptor of one server.
+    """The interceptor of one grpclib-style server.
 
-    A call that has ended cancels its handler once, as tasks of asyncio are cancelled: what that awaits in ``finally``
-    goes on, for ``cleanup`` seconds at most. Trio knows no such thing; there it takes a scope with a shield. The status
-    of another service that escapes a handler is its answer.
+    On asyncio, an ended call cancels its handler once, so awaits in ``finally`` run, for at most ``cleanup`` seconds.
+    On trio they need a shielded scope. An RpcError that escapes a handler becomes the call's status.
     """
 
     def __init__(self, cleanup: float) -> None:
@@ -55,16 +54,16 @@ class Handlers:
             raise GRPCError(error.status, error.message, error.details) from error
 
     def cancel(self) -> None:
-        """Cancel all of them, whether anybody waits for their answers or not. Does not wait."""
+        """Cancel all running handlers. Does not wait."""
         for running in self._running:
             running.cancel()
 
 
 class _Running:
-    """A handler that runs. Its call cancels it by this instead of by ``scope``: with it, on trio."""
+    """A running handler. It replaces the call's cancel scope, and on trio simply cancels ``scope``."""
 
     forgiven = False
-    """Whether it was cancelled in a way that ends with it, so that its task goes on with another call."""
+    """Whether the cancellation was one-shot, so that the task can be reused for another call."""
 
     def __init__(self, scope: CancelScope, _: float) -> None:
         self._scope = scope
@@ -74,7 +73,7 @@ class _Running:
         self._scope.cancel()
 
     async def end(self) -> None:
-        """Take notice that it has ended."""
+        """Clean up after the handler has ended."""
 
 
 class _CancelledOnce(_Running):

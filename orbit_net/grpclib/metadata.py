@@ -1,4 +1,4 @@
-"""The deadline of a call: grpclib's own."""
+"""Re-exports grpclib's ``Deadline``."""
 
 from grpclib.metadata import Deadline
 

@@ -1,4 +1,4 @@
-"""The other end of a connection, for annotations."""
+"""Exports the ``Peer`` type under grpclib's module name, for annotations."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""``grpclib.server`` over our server."""
+"""The API of ``grpclib.server``, implemented on orbit_net's server."""
 
 from __future__ import annotations
 
@@ -36,11 +36,10 @@ CLEANUP: Final = 10.0
 
 
 class Server(grpclib.server.Server):
-    """A server with the parameters of grpclib's, to be started and closed from any task, or used as a block.
+    """A drop-in ``grpclib.server.Server``. Start and close it from any task, or use it with ``async with``.
 
-    ``cleanup`` is how many seconds a cancelled handler has for what it awaits in ``finally``; on trio it has none, but
-    for scopes with a shield. Services that answer the same path, and what is no service, raise
-    :class:`~orbit_net.errors.ConfigurationError`.
+    ``cleanup`` is the time in seconds that a cancelled handler gets for awaits in ``finally``; on trio these need a
+    shielded scope. Duplicate method paths and invalid services raise :class:`~orbit_net.errors.ConfigurationError`.
     """
 
     def __init__(
@@ -67,7 +66,7 @@ class Server(grpclib.server.Server):
 
     @classmethod
     def over(cls, opened: server.Server, running: Handlers) -> Self:
-        """Return one that has started already: ``opened``, whose interceptor is ``running``."""
+        """Wrap the open orbit_net server ``opened``, whose interceptor is ``running``."""
         made = cls.__new__(cls)
         made._take(opened, running)  # noqa: SLF001 - of this class
         made._server = BoundSockets()  # noqa: SLF001
@@ -93,15 +92,15 @@ class Server(grpclib.server.Server):
         reuse_address: bool | None = None,
         reuse_port: bool | None = None,
     ) -> None:
-        """Begin to listen, with the parameters of :meth:`asyncio.loop.create_server`; Unix sockets have no backlog.
+        """Start listening, with the parameters of :meth:`asyncio.loop.create_server`. Unix sockets ignore ``backlog``.
 
-        Raises :class:`OSError` for an address that cannot be had; another one may be tried then, unless it was a path.
-        Raises :class:`RuntimeError` on a server that was started, closed or not.
+        Raises :class:`OSError` if the address cannot be bound; you may then try another, unless it was a path. Raises
+        :class:`RuntimeError` if the server has been started before.
         """
         if self._server is not None:
             raise RuntimeError("the server was started already")
         if sum(given is not None for given in (path, sock, port if host is None else host)) != 1:
-            raise ValueError("a server is started on a host and a port, or on a path, or on a socket")
+            raise ValueError("specify exactly one of host and port, path, or sock")
         sockets: list[socket.socket] = []
         if sock is not None:
             sock.listen(backlog)
@@ -124,7 +123,7 @@ class Server(grpclib.server.Server):
         self._server = BoundSockets(sockets)
 
     def close(self) -> None:
-        """Stop at once: clients are told, handlers are cancelled. Does not wait, and may come from a callback.
+        """Stop immediately: send GOAWAY and cancel all handlers. Does not wait, so a callback may call it.
 
         Raises :class:`RuntimeError` before :meth:`start`.
         """

@@ -1,4 +1,4 @@
-"""The sockets of a server, made as asyncio's servers make theirs."""
+"""Creates a server's listening sockets as asyncio's ``create_server`` does."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["BoundSockets", "address_of", "bound"]
 
 
 class BoundSockets:
-    """What a server listens by: tests look for the port in ``sockets``."""
+    """A server's listening ``sockets``, where tests written for grpclib look up the port."""
 
     def __init__(self, sockets: Sequence[socket.socket] = ()) -> None:
         self.sockets = tuple(sockets)

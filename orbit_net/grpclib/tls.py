@@ -1,4 +1,4 @@
-"""TLS by a context that the user has made."""
+"""TLS credentials that wrap a user-supplied ``ssl.SSLContext``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``grpclib.utils``: ending servers when the process is told to stop."""
+"""The API of ``grpclib.utils``: close servers on SIGINT or SIGTERM."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ __all__ = ["graceful_exit"]
 
 
 class Closable(Protocol):
-    """A server, or whatever else is closed like one."""
+    """An object with a server's ``close`` method."""
 
     def close(self) -> None:
-        """End; raises :class:`RuntimeError` where it was not started."""
+        """Close it. Raises :class:`RuntimeError` if it was not started."""
 
 
 @contextmanager
@@ -33,10 +33,10 @@ def graceful_exit(
     loop: Any = None,
     signals: Collection[int] = (signal.SIGINT, signal.SIGTERM),
 ) -> Iterator[None]:
-    """Close ``servers`` at the first of ``signals``; a second one, or one before they were started, ends the program.
+    """Close ``servers`` on the first of ``signals``. A second signal, or one before they have started, exits.
 
-    That is a :class:`SystemExit` with 128 and the number of the signal: on asyncio it leaves the event loop, which
-    cancels all tasks, and on trio it leaves this block, which is cancelled. For the main thread, and not for Windows.
+    The exit is a :class:`SystemExit` with the status 128 plus the signal number. On asyncio it propagates from the
+    event loop; on trio it cancels this block and propagates from it. Main thread only; not available on Windows.
 
     Example::
 
@@ -64,7 +64,7 @@ def graceful_exit(
 
 @contextmanager
 def _exit_of_trio(servers: Collection[Closable], signals: Collection[int]) -> Iterator[None]:
-    """Do it by the block: what is raised in a callback would be a defect to trio."""
+    """Exit from the block itself, because trio treats an exception in a callback as an internal error."""
     codes: list[int] = []
     scope, soon = anyio.CancelScope(), loop_caller()
 

@@ -1,7 +1,7 @@
-"""What operators see: metrics, traces and logs, made of the events of :mod:`orbit_net.observe`.
+"""Metrics, traces and structured logs, built on the events of :mod:`orbit_net.observe`.
 
-Each back end is a module of its own, loaded by who wants it: :mod:`orbit_net.telemetry.prometheus` (with the extra
-``prometheus``), :mod:`orbit_net.telemetry.opentelemetry` (with ``otel``) and :mod:`orbit_net.telemetry.logging`.
+Each backend is a separate module: :mod:`orbit_net.telemetry.prometheus` (extra ``prometheus``),
+:mod:`orbit_net.telemetry.opentelemetry` (extra ``otel``) and :mod:`orbit_net.telemetry.logging`.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""Metrics of actors and their invocations, and of what directories hear of nodes and owners."""
+"""Metrics of actors, invocations and the directory."""
 
 from __future__ import annotations
 
@@ -24,20 +24,16 @@ __all__ = ["INSTRUMENTS", "KINDS", "count_actor"]
 
 _TYPE: Final = ("orbit.actor",)
 
-_ACTIVE: Final = gauge("orbit.actors.active", "{actor}", _TYPE, "Actors that live in this process, by their type")
-_ACTIVATIONS: Final = counter("orbit.actors.activations", "{actor}", _TYPE, "Actors that have come to life")
+_ACTIVE: Final = gauge("orbit.actors.active", "{actor}", _TYPE, "Active actors in this process, by type")
+_ACTIVATIONS: Final = counter("orbit.actors.activations", "{actor}", _TYPE, "Actor activations")
 _INVOCATION: Final = histogram(
     *("orbit.invocation.duration", "s", ("orbit.side", "orbit.actor", "orbit.method", "orbit.outcome")),
-    "Invocations as their callers see them (client), and as the actors do (server)",
+    "Invocation latency at the caller (client) and at the actor (server)",
 )
-_REFUSALS: Final = counter("orbit.invocation.refusals", "{invocation}", _TYPE, "Invocations that an actor did not take")
-_RETRIES: Final = counter("orbit.invocation.retries", "{question}", _TYPE, "Questions that callers have asked again")
-_REROUTES: Final = counter(
-    "orbit.invocation.reroutes", "{invocation}", _TYPE, "Invocations that had come to a wrong node"
-)
-_MOVES: Final = counter(
-    "orbit.directory.corrections", "{actor}", _TYPE, "Actors that were not where a directory had them"
-)
+_REFUSALS: Final = counter("orbit.invocation.refusals", "{invocation}", _TYPE, "Invocations that an actor rejected")
+_RETRIES: Final = counter("orbit.invocation.retries", "{question}", _TYPE, "Invocation retries by callers")
+_REROUTES: Final = counter("orbit.invocation.reroutes", "{invocation}", _TYPE, "Invocations forwarded to another node")
+_MOVES: Final = counter("orbit.directory.corrections", "{actor}", _TYPE, "Corrections of an actor's cached owner")
 _NODE: Final = gauge("orbit.directory.node_active", "{node}", ("orbit.node",), "1 for a node that is active, else 0")
 
 INSTRUMENTS: Final = (_ACTIVE, _ACTIVATIONS, _INVOCATION, _REFUSALS, _RETRIES, _REROUTES, _MOVES, _NODE)

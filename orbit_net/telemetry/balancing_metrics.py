@@ -1,6 +1,6 @@
-"""Metrics of what chooses among servers: weighted round robin (gRFC A78) and outlier detection (gRFC A91).
+"""Load-balancing metrics: weighted round robin (gRFC A78) and outlier detection (gRFC A91).
 
-Those of pick first have become those of subchannels (gRFC A94), which are in
+The subchannel metrics (gRFC A94), which replace those of pick-first, are in
 :mod:`orbit_net.telemetry.connection_metrics`.
 """
 
@@ -23,39 +23,37 @@ _WRR: Final = "grpc.lb.wrr"
 _OUTLIERS: Final = "grpc.lb.outlier_detection"
 
 _FALLBACK: Final = counter(
-    f"{_WRR}.rr_fallback", "{update}", _TARGET, "Times that too few servers had a weight, so that all got as many calls"
+    f"{_WRR}.rr_fallback", "{update}", _TARGET, "Weight updates that fell back to round robin for lack of weights"
 )
 _EARLY: Final = counter(
     *(f"{_WRR}.endpoint_weight_not_yet_usable", "{endpoint}", _TARGET),
-    "Servers without a weight each time that they were weighed, for their reports are missing or too new",
+    "Endpoints per weight update whose load reports are missing or in the blackout period",
 )
 _STALE: Final = counter(
     *(f"{_WRR}.endpoint_weight_stale", "{endpoint}", _TARGET),
-    "Servers without a weight each time that they were weighed, for their last report is too old",
+    "Endpoints per weight update whose last load report has expired",
 )
 _WEIGHTS: Final = histogram(
     *(f"{_WRR}.endpoint_weights", "{weight}", _TARGET),
-    "The weight of each server each time that they were weighed; 0 without one",
+    "The weight of each endpoint at each update; 0 without one",
     (0, *(10**power * factor for power in range(7) for factor in (1, 3))),
 )
-_EJECTED: Final = counter(
-    f"{_OUTLIERS}.ejections_enforced_total", "{ejection}", _TARGET, "Servers that were left out for a while"
-)
-_ACTIVE: Final = gauge(f"{_OUTLIERS}.ejections_active", "{ejection}", _TARGET, "Servers that are left out")
+_EJECTED: Final = counter(f"{_OUTLIERS}.ejections_enforced_total", "{ejection}", _TARGET, "Endpoint ejections")
+_ACTIVE: Final = gauge(f"{_OUTLIERS}.ejections_active", "{ejection}", _TARGET, "Currently ejected endpoints")
 _OVERFLOW: Final = counter(
     *(f"{_OUTLIERS}.ejections_overflow", "{ejection}", _TARGET),
-    "Servers that went on getting calls, for too many others were left out",
+    "Ejections skipped because of max_ejection_percent",
 )
 _ENFORCED: Final = {
-    rule: counter(f"{_OUTLIERS}.ejections_enforced_{rule}", "{ejection}", _TARGET, f"Servers left out for {why}")
-    for rule, why in (("success_rate", "few successes"), ("failure_percentage", "many failures"))
+    rule: counter(f"{_OUTLIERS}.ejections_enforced_{rule}", "{ejection}", _TARGET, f"Ejections for {why}")
+    for rule, why in (("success_rate", "a low success rate"), ("failure_percentage", "a high failure percentage"))
 }
 _DETECTED: Final = {
     rule: counter(
         *(f"{_OUTLIERS}.ejections_detected_{rule}", "{ejection}", _TARGET),
-        f"Servers found to have {why}, whether they were left out or not",
+        f"Outliers detected for {why}, whether ejected or not",
     )
-    for rule, why in (("success_rate", "few successes"), ("failure_percentage", "many failures"))
+    for rule, why in (("success_rate", "a low success rate"), ("failure_percentage", "a high failure percentage"))
 }
 
 INSTRUMENTS: Final = (
@@ -86,7 +84,7 @@ def count_balancing(event: Occurrence, tallies: Tallies, names: CallNames) -> No
 
 def _count_outlier(event: OutlierEjected | OutlierSpared, tallies: Tallies, names: CallNames, *, ejected: bool) -> None:
     target = names.target(event.target)
-    # Also what there was none of: who asks for a sum with it would get nothing.
+    # Add zeros too, so that every series exists and sums over them are not empty.
     tallies.add(_EJECTED, target, number=ejected)
     tallies.add(_OVERFLOW, target, number=isinstance(event, OutlierSpared) and event.reason == "limit")
     for rule in _DETECTED:

@@ -1,4 +1,4 @@
-"""gRPC's own metrics of calls and attempts (gRFC A66), and of what was tried again (gRFC A96)."""
+"""The standard gRPC metrics of calls and attempts (gRFC A66) and of retries (gRFC A96)."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ _MADE: Final = ("grpc.method", "grpc.target")
 _SERVED_ENDED: Final = (*_SERVED, "grpc.status")
 _MADE_ENDED: Final = (*_MADE, "grpc.status")
 
-ATTEMPTS: Final = counter("grpc.client.attempt.started", "{attempt}", _MADE, "Attempts of calls that were begun")
+ATTEMPTS: Final = counter("grpc.client.attempt.started", "{attempt}", _MADE, "Call attempts started")
 ATTEMPT: Final = (
-    histogram("grpc.client.attempt.duration", "s", _MADE_ENDED, "From the beginning of an attempt to its status"),
+    histogram("grpc.client.attempt.duration", "s", _MADE_ENDED, "Duration of a call attempt"),
     histogram(
         *("grpc.client.attempt.sent_total_compressed_message_size", "By", _MADE_ENDED),
         "Bytes of all messages that an attempt has sent, compressed",
@@ -39,41 +39,37 @@ ATTEMPT: Final = (
         "Bytes of all messages that an attempt has received, compressed",
     ),
 )
-CALL: Final = histogram(
-    "grpc.client.call.duration", "s", _MADE_ENDED, "From the beginning of a call to its end, with all its attempts"
-)
+CALL: Final = histogram("grpc.client.call.duration", "s", _MADE_ENDED, "Duration of a call, including all attempts")
 _RETRIES: Final = histogram(
     "grpc.client.call.retries",
     "{retry}",
     _MADE,
-    "Attempts of each call that followed a failed one, of calls that had some",
+    "Retries per call, for calls with any",
     (1, 2, 3, 4, 5),
 )
 _TRANSPARENT: Final = histogram(
     *("grpc.client.call.transparent_retries", "{transparent_retry}", _MADE),
-    *("Retries of each call that had some of which no server had seen the attempt before", (1, 2, 3, 4, 5, 10)),
+    *("Transparent retries per call, for calls with any", (1, 2, 3, 4, 5, 10)),
 )
 _HEDGES: Final = histogram(
     "grpc.client.call.hedges",
     "{hedge}",
     _MADE,
-    "Attempts of each hedged call that were sent while others went on",
+    "Hedged attempts per call, for calls with any",
     (1, 2, 3, 4, 5),
 )
-_DELAY: Final = histogram(
-    "grpc.client.call.retry_delay", "s", _MADE, "What each call that was tried again has waited between its attempts"
-)
+_DELAY: Final = histogram("grpc.client.call.retry_delay", "s", _MADE, "Total backoff time of a retried call")
 _REPEATS: Final = (_RETRIES, _TRANSPARENT, _HEDGES, _DELAY)
-CALLS: Final = counter("grpc.server.call.started", "{call}", _SERVED, "Calls that have arrived")
+CALLS: Final = counter("grpc.server.call.started", "{call}", _SERVED, "Calls received")
 SERVICE: Final = (
-    histogram("grpc.server.call.duration", "s", _SERVED_ENDED, "From the headers of a call to the end of its answer"),
+    histogram("grpc.server.call.duration", "s", _SERVED_ENDED, "Duration of a call on the server"),
     histogram(
         *("grpc.server.call.sent_total_compressed_message_size", "By", _SERVED_ENDED),
-        "Bytes of all messages that a call was answered with, compressed",
+        "Bytes of all response messages of a call, compressed",
     ),
     histogram(
         *("grpc.server.call.rcvd_total_compressed_message_size", "By", _SERVED_ENDED),
-        "Bytes of all messages that a call has brought, compressed",
+        "Bytes of all request messages of a call, compressed",
     ),
 )
 
@@ -81,11 +77,10 @@ INSTRUMENTS: Final = (ATTEMPTS, *ATTEMPT, CALL, *_REPEATS, CALLS, *SERVICE)
 
 
 class _Traffic(CallObserver):
-    """Seconds, bytes sent and bytes received of the attempts, or the calls, that have ended, by their status.
+    """Histograms of duration, bytes sent and bytes received for one label set, by status.
 
-    One observes all calls of its labels. Each of them comes here some times, and may not cost a tenth more for it: so
-    nothing is called that is written in Python. What has ended is found by the number of its status, whose hash is, and
-    :meth:`Histogram.record` is written out.
+    This runs for every call, so it calls no Python function: statuses are keyed by their integer value, and
+    :meth:`Histogram.record` is inlined.
     """
 
     __slots__ = ("ended_by", "started")
@@ -95,13 +90,13 @@ class _Traffic(CallObserver):
         self.ended_by: dict[int, tuple[Histogram, Histogram, Histogram]] = {}
 
     def count_end(self, record: AttemptRecord | CallRecord) -> None:
-        """Count what an attempt or a call came to."""
+        """Record a finished attempt or call."""
         status = record.status._value_
         with COUNTING:
-            spreads = self.ended_by.get(status)
-            if spreads is None:
-                spreads = self.ended_by[status] = (Histogram(LATENCIES), Histogram(SIZES), Histogram(SIZES))
-            seconds, sent, received = spreads
+            histograms = self.ended_by.get(status)
+            if histograms is None:
+                histograms = self.ended_by[status] = (Histogram(LATENCIES), Histogram(SIZES), Histogram(SIZES))
+            seconds, sent, received = histograms
             seconds.counts[bisect_left(LATENCIES, record.seconds)] += 1
             seconds.total += record.seconds
             sent.counts[bisect_left(SIZES, record.sent_bytes)] += 1
@@ -111,7 +106,7 @@ class _Traffic(CallObserver):
 
 
 class _Served(_Traffic):
-    """What is counted of one method of a server."""
+    """The metrics of one server method."""
 
     __slots__ = ()
 
@@ -119,7 +114,7 @@ class _Served(_Traffic):
 
 
 class _Made(_Traffic):
-    """What is counted of one method at one target: attempts, and the calls that they were made for."""
+    """The metrics of one client method and target: attempts and calls."""
 
     __slots__ = ("calls", "repeats")
 
@@ -154,17 +149,17 @@ class _Made(_Traffic):
             for attempt in attempts
         )
         for kind, number in repeats.items():
-            self._spread(kind).record(number)
-        # A wait before nothing but attempts that no server has seen is none of the policy's (A96).
+            self._histogram(kind).record(number)
+        # Waits before transparent retries are not retry delay (A96).
         if waits and repeats.keys() != {_TRANSPARENT}:
-            self._spread(_DELAY).record(sum(waits))
+            self._histogram(_DELAY).record(sum(waits))
 
-    def _spread(self, kind: Instrument) -> Histogram:
+    def _histogram(self, kind: Instrument) -> Histogram:
         return self.repeats.setdefault(kind, Histogram(kind.bounds))
 
 
 class CallMetrics:
-    """Counts calls, of ``most`` methods at servers and as many pairs of a method and a target at clients."""
+    """Call metrics for at most ``most`` server methods, and as many client pairs of method and target."""
 
     def __init__(self, most: int, names: CallNames) -> None:
         self._names = names
@@ -172,7 +167,7 @@ class CallMetrics:
         self._served = Cells(lambda _: _Served(), most, names.fold)
 
     def begin(self, call: CallRecord) -> None:
-        """Have a call counted by what it comes to: one that has arrived now, those of clients by their attempts."""
+        """Attach the observer that records a call's metrics."""
         if call.side == "client":
             call.observers.append(self._made[call.method, call.target])
         else:
@@ -187,9 +182,9 @@ class CallMetrics:
         yield ATTEMPTS, [(labels, one.started) for labels, one in made]
         yield from _families(ATTEMPT, made)
         calls = [
-            ((*labels, Status(status).name), spread)
+            ((*labels, Status(status).name), one_histogram)
             for labels, one in made
-            for status, spread in list(one.calls.items())
+            for status, one_histogram in list(one.calls.items())
         ]
         yield CALL, calls
         for kind in _REPEATS:
@@ -201,9 +196,9 @@ class CallMetrics:
 
 def _families(instruments: Sequence[Instrument], cells: Sequence[tuple[Labels, _Traffic]]) -> Iterator[Family]:
     flat = [
-        ((*labels, Status(status).name), spreads)
+        ((*labels, Status(status).name), histograms)
         for labels, one in cells
-        for status, spreads in list(one.ended_by.items())
+        for status, histograms in list(one.ended_by.items())
     ]
     for place, instrument in enumerate(instruments):
-        yield instrument, [(labels, spreads[place]) for labels, spreads in flat]
+        yield instrument, [(labels, histograms[place]) for labels, histograms in flat]

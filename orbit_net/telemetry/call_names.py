@@ -1,4 +1,4 @@
-"""What metrics call a method and a target, and which of them have a name there (gRFC A66, "Attributes")."""
+"""The ``grpc.method`` and ``grpc.target`` labels of metrics, with cardinality filters (gRFC A66, "Attributes")."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _HOST_AND_PORT: Final = re.compile(r"(\[[^]]*]|[^:/]+):\d+")
 
 
 class CallNames:
-    """Gives calls their labels.
+    """Computes the metric labels of calls.
 
-    ``targets`` and ``methods`` say of a target, and of a method that the server has not got, whether it is named:
-    without them every target is, and no such method.
+    ``targets`` and ``methods`` decide whether a target, or an unregistered method, gets its own label instead of
+    ``other``. By default every target does, and no unregistered method.
     """
 
     def __init__(self, targets: Callable[[str], bool] | None, methods: Callable[[str], bool] | None) -> None:
@@ -29,7 +29,7 @@ class CallNames:
         self._methods = methods
 
     def unknown(self, method: str) -> Labels:
-        """Return what stands for a method that the server has not got: whoever has called it may have made it up."""
+        """Return the label of an unregistered method, whose name the client controls."""
         return (method if self._methods is not None and self._methods(method) else OTHER,)
 
     def fold(self, key: Labels) -> Labels:
@@ -38,6 +38,6 @@ class CallNames:
         return (method.removeprefix("/"), *map(self.target, targets))
 
     def target(self, target: str) -> str:
-        """Return the label of a target, which has its scheme there: what is only a host and a port is for DNS."""
+        """Return a target's label in canonical form: a bare ``host:port`` gets the ``dns`` scheme."""
         full = f"dns:///{target}" if _HOST_AND_PORT.fullmatch(target) else target
         return full if self._targets is None or self._targets(full) else OTHER

@@ -1,4 +1,4 @@
-"""Metrics of connections, those of gRFC A94 among them, of pools and of circuit breakers."""
+"""Metrics of connections and subchannels (gRFC A94), pools and circuit breakers."""
 
 from __future__ import annotations
 
@@ -27,33 +27,31 @@ __all__ = ["INSTRUMENTS", "KINDS", "count_connection"]
 _TARGET: Final = ("grpc.target",)
 
 _MADE: Final = counter(
-    "grpc.subchannel.connection_attempts_succeeded", "{attempt}", _TARGET, "Connections that clients have made"
+    "grpc.subchannel.connection_attempts_succeeded", "{attempt}", _TARGET, "Successful connection attempts"
 )
 _FAILED: Final = counter(
-    "grpc.subchannel.connection_attempts_failed", "{attempt}", _TARGET, "Attempts of clients to connect that failed"
+    "grpc.subchannel.connection_attempts_failed", "{attempt}", _TARGET, "Failed connection attempts"
 )
 _ENDED: Final = counter(
-    "grpc.subchannel.disconnections", "{disconnection}", _TARGET, "Connections of clients that have ended, however"
+    "grpc.subchannel.disconnections", "{disconnection}", _TARGET, "Client connections closed for any reason"
 )
-_OPEN: Final = gauge("grpc.subchannel.open_connections", "{connection}", _TARGET, "Connections that clients have")
+_OPEN: Final = gauge("grpc.subchannel.open_connections", "{connection}", _TARGET, "Open client connections")
 _LOST: Final = counter(
     *("orbit.connections.lost", "{connection}", ("orbit.side",)),
-    "Connections that have ended otherwise than one side wanted, at clients and at servers",
+    "Connections lost unexpectedly, on clients and servers",
 )
-_ACCEPTED: Final = counter("orbit.server.connections.accepted", "{connection}", (), "Connections that servers took")
-_TURNED_AWAY: Final = counter(
-    "orbit.server.connections.refused", "{connection}", (), "Clients that servers have turned away"
-)
-_SERVED: Final = gauge("orbit.server.connections.open", "{connection}", (), "Connections that servers have")
-_POOLED: Final = gauge("orbit.pool.connections", "{connection}", _TARGET, "Connections that pools have")
-_OPENINGS: Final = counter("orbit.pool.openings", "{connection}", _TARGET, "Connections that pools have made")
-_REUSES: Final = counter("orbit.pool.reuses", "{call}", _TARGET, "Calls for which a pool had a connection already")
+_ACCEPTED: Final = counter("orbit.server.connections.accepted", "{connection}", (), "Connections accepted")
+_TURNED_AWAY: Final = counter("orbit.server.connections.refused", "{connection}", (), "Connections rejected by servers")
+_SERVED: Final = gauge("orbit.server.connections.open", "{connection}", (), "Open server connections")
+_POOLED: Final = gauge("orbit.pool.connections", "{connection}", _TARGET, "Open pooled connections")
+_OPENINGS: Final = counter("orbit.pool.openings", "{connection}", _TARGET, "Connections opened by pools")
+_REUSES: Final = counter("orbit.pool.reuses", "{call}", _TARGET, "Calls that reused a pooled connection")
 _BREAKER: Final = gauge(
     "orbit.breaker.open", "{breaker}", _TARGET, "1 while the circuit breaker of an endpoint is not closed, else 0"
 )
 _LOAD: Final = gauge(
     *("orbit.server.utilization", "1", ("orbit.resource",)),
-    "What a server uses of the application, the cpu and the memory that it has, as it tells its clients; 1 is all",
+    "The application, CPU and memory utilisation that a server reports by ORCA, from 0 to 1",
 )
 
 INSTRUMENTS: Final = (

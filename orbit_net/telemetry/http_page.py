@@ -1,4 +1,4 @@
-"""One page over HTTP/1.1: as much of a web server as Prometheus and a browser need."""
+"""A minimal HTTP/1.1 server for one page, used for the Prometheus metrics endpoint."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ _log: Final = logging.getLogger("orbit_net.server")
 
 _MAX_HEAD: Final = 16_384
 """Bytes of a request's head; browsers send cookies of some KiB."""
-_PATIENCE: Final = 30.0
-"""Seconds for a request and its answer."""
+_TIMEOUT: Final = 30.0
+"""The timeout of a request and its response, in seconds."""
 _LIMITS: Final = ConnectionLimits(total=64, per_peer=16)
 
 _PLAIN: Final = "text/plain; charset=utf-8"
 
 
 class HttpPage(Openable):
-    """Serves what ``await parts()`` gives at ``path`` of ``address``, in plain text and to whoever can connect.
+    """Serves the result of ``await parts()`` at ``path`` on ``address``, without TLS or authentication.
 
-    Other tasks get a turn between two parts. Each connection has one request.
+    It yields to the event loop between parts. Each connection serves one request.
     """
 
     def __init__(
@@ -46,17 +46,17 @@ class HttpPage(Openable):
     ) -> None:
         self._where = parse_address(address)
         if tls_for(address, None) is not None:
-            raise ConfigurationError(f"the address {address!r} asks for TLS, and this is served in plain text")
+            raise ConfigurationError(f"the address {address!r} requires TLS, but this page is served only in plaintext")
         self._path = path
         self._content_type = content_type
         self._parts = parts
         self._tasks = TaskOwner("a page")
         self._acceptor = Acceptor(ServerSettings(connections=_LIMITS), self._serve)
         self.addresses: tuple[str, ...] = ()
-        """The targets that reach it."""
+        """The bound addresses."""
 
     async def open(self) -> Self:
-        """Begin to serve. Raises :class:`ConfigurationError` where the address cannot be bound."""
+        """Start serving. Raises :class:`ConfigurationError` if the address cannot be bound."""
         self._tasks.check_new()
         listeners, targets = await listen(self._where)
         await self._tasks.open()
@@ -67,7 +67,7 @@ class HttpPage(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Stop; requests that are being answered are cut off."""
+        """Stop serving, and cancel the requests in progress."""
         self._acceptor.stop()
         await self._tasks.close()
 
@@ -75,15 +75,15 @@ class HttpPage(Openable):
         try:
             await anyio.sleep_forever()
         finally:
-            self._acceptor.stop()  # an event loop that ends before this is closed cannot reach behind its shield
+            self._acceptor.stop()  # the acceptor is shielded, so a loop that shuts down first would not cancel it
 
     async def _serve(self, transport: ByteStream) -> None:
         try:
-            with anyio.move_on_after(_PATIENCE):
+            with anyio.move_on_after(_TIMEOUT):
                 await transport.send(await self._answer(await _head(transport)))
                 await transport.send_eof()
         except (anyio.EndOfStream, *LOST):
-            pass  # whoever asked has gone
+            pass  # the client disconnected
         finally:
             await close_stream(transport, 1.0)
 
@@ -113,7 +113,7 @@ class HttpPage(Openable):
                 await anyio.lowlevel.checkpoint()
         except BaseException as error:  # noqa: BLE001 - a user's own parts may raise anything
             reraise_fatal(error)
-            _log.exception("making the page %s failed", self._path)
+            _log.exception("generating the page %s failed", self._path)
             return None
         return b"".join(parts)
 
@@ -122,7 +122,7 @@ class HttpPage(Openable):
 
 
 async def _head(transport: ByteStream) -> bytes:
-    """Return a request up to the blank line after its headers, or b"" if that does not come soon enough."""
+    """Read a request's head, up to the blank line. Return b"" if it is too long."""
     received = b""
     while b"\r\n\r\n" not in received:
         if len(received) > _MAX_HEAD:

@@ -1,4 +1,4 @@
-"""What a metric is: its name, its unit, its labels, and what Prometheus calls it."""
+"""Metric definitions: name, unit, labels, and the derived Prometheus names."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _BOUNDS: Final = {"s": LATENCIES, "By": SIZES}
 @set_module("orbit_net.telemetry")
 @dataclass(frozen=True, slots=True)
 class Instrument:
-    """One metric. ``name`` and ``labels`` are as gRPC and OpenTelemetry write them, with dots.
+    """The definition of one metric. ``name`` and ``labels`` use the dotted form of gRPC and OpenTelemetry.
 
-    ``unit`` is UCUM's: "s", "By", or what is counted in braces. ``bounds`` are the upper ends of a histogram's buckets.
+    ``unit`` is a UCUM unit: "s", "By", or an annotation in braces. ``bounds`` are a histogram's upper bucket bounds.
     """
 
     name: str
@@ -31,30 +31,30 @@ class Instrument:
 
     @property
     def family(self) -> str:
-        """The name at Prometheus, without the ``_total`` that it gives to the samples of a counter."""
+        """The Prometheus metric family name, without a counter's ``_total`` suffix."""
         name = self.name.replace(".", "_") + _SUFFIXES.get(self.unit, "")
         return name.removesuffix("_total") if self.kind == "counter" else name
 
     @property
     def samples(self) -> tuple[str, ...]:
-        """The names that a query can ask Prometheus for."""
+        """The names of the Prometheus time series of this metric."""
         if self.kind == "histogram":
             return tuple(f"{self.family}_{part}" for part in ("bucket", "count", "sum"))
         return (f"{self.family}_total",) if self.kind == "counter" else (self.family,)
 
 
 def counter(name: str, unit: str, labels: tuple[str, ...], description: str) -> Instrument:
-    """Return a metric that only goes up."""
+    """Define a counter."""
     return Instrument(name, "counter", unit, labels, description)
 
 
 def gauge(name: str, unit: str, labels: tuple[str, ...], description: str) -> Instrument:
-    """Return a metric that says how things are now."""
+    """Define a gauge."""
     return Instrument(name, "gauge", unit, labels, description)
 
 
 def histogram(
     name: str, unit: str, labels: tuple[str, ...], description: str, bounds: tuple[float, ...] = ()
 ) -> Instrument:
-    """Return a metric of how values spread; the buckets of seconds and of bytes are gRPC's."""
+    """Define a histogram. The default buckets for seconds and bytes are gRPC's."""
     return Instrument(name, "histogram", unit, labels, description, bounds or _BOUNDS[unit])

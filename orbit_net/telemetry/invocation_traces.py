@@ -1,4 +1,4 @@
-"""Spans of invocations: the caller's, and under it that of the actor and those of the way to it."""
+"""OpenTelemetry spans of actor invocations: the caller's, with child spans for lookup, rerouting and execution."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ __all__ = ["InvocationTraces"]
 
 
 class InvocationTraces:
-    """Begins and ends the spans; ``fields`` are what travels with an invocation."""
+    """Starts and ends invocation spans. ``fields`` propagates the trace context."""
 
     def __init__(self, tracer: Tracer, fields: TraceFields) -> None:
         self._tracer = tracer
@@ -71,7 +71,7 @@ class InvocationTraces:
         parent = get_current()
         context = self._begin(event, parent, "Invoke", SpanKind.CLIENT)
         event.fields.extend((name.decode(), value.decode()) for name, value in self._fields.write(context))
-        if context is not parent:  # what the caller's task does for it, as to ask a directory, stands under it
+        if context is not parent:  # directory lookups in the caller's task become child spans
             self._attached[event.invocation] = context, attach(context)
 
     def _begin(self, event: InvocationStarted, parent: Context, prefix: str, kind: SpanKind) -> Context:
@@ -98,7 +98,7 @@ class InvocationTraces:
                 span.set_status(StatusCode.ERROR, event.outcome)
             span.end()
 
-    # --- the way to the actor ----------------------------------------------------------------------
+    # --- routing -----------------------------------------------------------------------------------
 
     def _rerouted(self, event: InvocationRerouted) -> None:
         parent = self._read(event.fields)
@@ -130,6 +130,6 @@ class InvocationTraces:
 
 
 def _leave(context: Context, token: Token[Context]) -> None:
-    """Go back to the context before: a task goes on to the next thing; a cancelled one may end elsewhere."""
+    """Restore the previous context, unless a cancellation has moved execution to another one."""
     if get_current() is context:
         detach(token)

@@ -1,4 +1,4 @@
-"""Logs for machines: each record is one line of JSON, without secrets."""
+"""Structured logging: a formatter that writes each record as one line of JSON, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -20,17 +20,16 @@ _SECRET_NAME: Final = re.compile(
     r"authorization|cookie|passw(or)?d|passphrase|secret|token|credential|(api|private|access)[-_ ]?key", re.IGNORECASE
 )
 _DEPTH: Final = 8
-"""Values within each other that are shown; what is deeper is text."""
+"""The maximum nesting depth; deeper values are logged as text."""
 _OF_ALL: Final = frozenset(vars(logging.makeLogRecord({}))) | {"asctime", "message", "taskName"}
-"""What every record has. The rest is what was logged as ``extra``."""
+"""The standard attributes of a log record. All others come from ``extra``."""
 
 
 class JsonFormatter(logging.Formatter):
-    """Formats a record as a JSON object: ``time`` (UTC), ``level``, ``logger``, ``message``, and its ``extra`` fields.
+    """A log formatter that writes JSON: ``time`` (UTC), ``level``, ``logger``, ``message`` and the ``extra`` fields.
 
-    A traceback stands in ``exception``. Inside a span of OpenTelemetry there are ``trace_id`` and ``span_id``, by which
-    the line is found from the trace. Fields that are named like secrets, credentials in URLs and what follows "Bearer"
-    are shown as ``***``.
+    A traceback goes into ``exception``. Inside an OpenTelemetry span, ``trace_id`` and ``span_id`` are added. Fields
+    named like secrets, credentials in URLs and bearer tokens are replaced by ``***``.
 
     Example::
 
@@ -40,7 +39,7 @@ class JsonFormatter(logging.Formatter):
     """
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line, without its end."""
+        """Return the record as one line of JSON, without a line ending."""
         line: dict[str, Any] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname,
@@ -61,7 +60,7 @@ class JsonFormatter(logging.Formatter):
 
 
 def _trace() -> dict[str, str]:
-    """Return which span the record belongs to, in a program that has spans."""
+    """Return the IDs of the current OpenTelemetry span, if there is one."""
     module = sys.modules.get("opentelemetry.trace")
     span = None if module is None else module.get_current_span().get_span_context()
     if span is None or not span.is_valid:

@@ -68,11 +68,11 @@ class _Made(_Recorder):
 
 @set_module("orbit_net.telemetry.opentelemetry")
 class Measurements:
-    """Records calls and attempts with ``meter_provider`` while it is open, as gRPC's other libraries do.
+    """Records the standard gRPC call and attempt metrics (gRFC A66) with an OpenTelemetry ``meter_provider``.
 
-    ``max_series``, ``targets`` and ``methods`` bound the attributes as in :class:`~orbit_net.telemetry.Metrics`.
-    Each call costs several records of the provider: where its SDK is written in Python that is dearer than what
-    :mod:`orbit_net.telemetry.prometheus` does, which also counts more than calls.
+    ``max_series``, ``targets`` and ``methods`` limit label cardinality as in :class:`~orbit_net.telemetry.Metrics`.
+    Each call makes several SDK calls, so this costs more than :mod:`orbit_net.telemetry.prometheus`, which also has
+    more metrics.
     """
 
     def __init__(
@@ -98,13 +98,13 @@ class Measurements:
         self._observation: CallObservation | None = None
 
     def open(self) -> Self:
-        """Begin to record; no effect while it does."""
+        """Start recording. Has no effect if already open."""
         if self._observation is None:
             self._observation = observe_calls(self._begin)
         return self
 
     def close(self) -> None:
-        """Record nothing new, only what becomes of the calls that go on."""
+        """Stop recording new calls. Calls in flight are still recorded when they end."""
         if self._observation is not None:
             self._observation.close()
             self._observation = None

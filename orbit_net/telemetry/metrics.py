@@ -1,4 +1,4 @@
-"""The metrics of this process: counted here once, whoever shows them."""
+"""Collects the metrics of this process, independently of the exporter."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ _RARE: Final = (
 )
 
 INSTRUMENTS: Final[tuple[Instrument, ...]] = (*call_metrics.INSTRUMENTS, *_RARE)
-"""All that there are."""
+"""The definitions of all metrics."""
 
 
 @set_module("orbit_net.telemetry")
 class Metrics:
-    """Counts what happens in this process while it is open, for :mod:`orbit_net.telemetry.prometheus` and others.
+    """Collects this process's metrics while it is open, for :mod:`orbit_net.telemetry.prometheus` and other exporters.
 
-    How much it keeps is bounded: methods that a server has not got count as ``other``, and so do the pairs of a method
-    and a target beyond ``max_series``. ``targets`` says which targets are named, all without it: a client that dials
-    addresses instead of names has too many. ``methods`` may name methods that are not registered (both are gRFC A66's).
+    Cardinality is bounded: unregistered methods are labelled ``other``, as are pairs of method and target beyond
+    ``max_series``. ``targets`` filters which targets get their own label (default: all); use it in a client that dials
+    many addresses. ``methods`` admits unregistered methods. Both filters follow gRFC A66.
 
-    Open it before what it is to count: a node of Raft that leads already tells nobody again.
+    Open it before the components that it measures: a Raft node reports its role only when that changes.
 
     Example::
 
@@ -88,7 +88,7 @@ class Metrics:
             self.open()
 
     def open(self) -> Self:
-        """Begin to count; no effect while it counts."""
+        """Start collecting. Has no effect if already open."""
         if not self._observations:
             tallies = self._tallies
             self._observations = [
@@ -108,14 +108,16 @@ class Metrics:
         return self
 
     def close(self) -> None:
-        """Count nothing new, only what becomes of the calls that go on; what was counted stays."""
+        """Stop collecting, except for calls in flight. Counters and histograms keep their values; gauges are
+        dropped.
+        """
         while self._observations:
             self._observations.pop().close()
         self._transactions.forget_open()
         self._tallies.forget_gauges()
 
     def families(self) -> Iterator[Family]:
-        """Yield each metric with what was counted for each set of its labels."""
+        """Yield each metric's definition with its current value for each label set."""
         yield from self._calls.families()
         yield from self._tallies.families()
 

@@ -1,4 +1,4 @@
-"""Traces and metrics by OpenTelemetry: with the extra ``otel``, which is its API alone. The SDK is the program's."""
+"""OpenTelemetry traces and metrics. Needs the extra ``otel`` (the API); the application configures the SDK."""
 
 from orbit_net._base.extras import install_command
 

@@ -1,7 +1,7 @@
-"""The metrics for Prometheus, under its naming rules: with the extra ``prometheus``.
+"""Prometheus export of the metrics. Needs the extra ``prometheus``.
 
-gRPC's own are named as its gRFCs name them: here, ``grpc.client.attempt.duration`` is
-``grpc_client_attempt_duration_seconds``. ``docs/reference/metrics.md`` has them all.
+Names follow Prometheus's conventions: ``grpc.client.attempt.duration`` becomes
+``grpc_client_attempt_duration_seconds``. ``docs/reference/metrics.md`` lists them all.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ __all__ = ["MetricsCollector", "MetricsServer", "MultiprocessExporter", "metrics
 
 _FORMAT: Final = "text/plain; version=0.0.4; charset=utf-8"
 _TURN: Final = 1_000
-"""Lines that are written before other tasks get a turn: each costs some microseconds."""
+"""The number of samples formatted before yielding to the event loop."""
 
 
 class MetricsCollector(Collector):
-    """Shows ``metrics`` in a registry of the Prometheus client, beside a program's own.
+    """A collector that exposes ``metrics`` in a registry of the Prometheus client.
 
     Example::
 
@@ -59,11 +59,11 @@ class MetricsCollector(Collector):
         self._metrics = metrics
 
     def describe(self) -> Iterator[Metric]:
-        """Yield the metrics without values: the registry refuses another collector that has the same ones."""
+        """Yield the metric families without values, so that the registry can detect duplicates."""
         return (_metric(instrument, ()) for instrument in INSTRUMENTS)
 
     def collect(self) -> Iterator[Metric]:
-        """Yield what was counted so far."""
+        """Yield the metric families with their current values."""
         return (_metric(instrument, readings) for instrument, readings in self._metrics.families())
 
 
@@ -79,13 +79,13 @@ class MetricsServer(HttpPage):
         self._folder = folder
 
     async def open(self) -> Self:
-        """Begin to count and to serve. Raises :class:`ConfigurationError` where the address cannot be bound."""
+        """Start collecting and serving. Raises :class:`ConfigurationError` if the address cannot be bound."""
         await super().open()
         self._metrics.open()
         return self
 
     async def aclose(self) -> None:
-        """Stop both; what was counted stays with the metrics."""
+        """Stop collecting and serving. The counters keep their values."""
         self._metrics.close()
         await super().aclose()
 
@@ -101,7 +101,7 @@ class MetricsServer(HttpPage):
     def _text(self) -> Iterator[bytes]:
         shown = set()
         for metric in chain(self._registry.collect(), MetricsCollector(self._metrics).collect()):
-            # Who has put a collector of ours into the registry has these metrics twice, which Prometheus does not take.
+            # A MetricsCollector in the registry would duplicate our metrics, which Prometheus rejects.
             if metric.name not in shown:
                 shown.add(metric.name)
                 yield from _texts(metric)
@@ -114,14 +114,16 @@ def metrics_server(
     registry: CollectorRegistry = REGISTRY,
     workers: str | PathLike[str] | None = None,
 ) -> MetricsServer:
-    """Serve the metrics of this process to Prometheus, with no thread: ``async with metrics_server("127.0.0.1:9464")``.
+    """Return an async context manager that serves this process's metrics at ``/metrics``, without a thread.
 
-    It counts from the beginning of the block to its end, and shows what is in ``registry`` too: that of the Prometheus
-    client has Python's own metrics, and those that a program has made. ``metrics`` are given where their limits are to
-    be others. Whoever reaches the address can read them.
+    There is no authentication. Example: ``async with metrics_server("127.0.0.1:9464")``.
 
-    ``workers`` is a folder in which other processes have their :func:`worker_metrics`: those are on the page as well,
-    and the label ``pid`` says whose a value is.
+    Args:
+        address: The address to listen on.
+        metrics: The metrics to collect while the block runs; pass your own to change their limits.
+        registry: A Prometheus client registry whose metrics are served too.
+        workers: A directory in which other processes run :func:`worker_metrics`. Their metrics are included, and
+            every sample gets a ``pid`` label.
     """
     return MetricsServer(address, Metrics() if metrics is None else metrics, registry, workers)
 
@@ -129,7 +131,7 @@ def metrics_server(
 def worker_metrics(
     folder: str | PathLike[str], *, metrics: Metrics | None = None, registry: CollectorRegistry = REGISTRY
 ) -> MetricsServer:
-    """Show the metrics of this process on the page of another one, whose :func:`metrics_server` has the same folder.
+    """Expose this process's metrics through another process's :func:`metrics_server` with the same directory.
 
     Example::
 
@@ -162,14 +164,14 @@ def _histogram(instrument: Instrument, labels: list[str], readings: Readings) ->
     limits = [*map(floatToGoString, instrument.bounds), "+Inf"]
     for values, spread in readings:
         assert isinstance(spread, Histogram)
-        # The counts are copied at once: calls in other threads may go on meanwhile.
+        # Copy the counts atomically: other threads may be recording.
         counts = accumulate(spread.counts.copy())
         metric.add_metric(values, list(zip(limits, counts, strict=True)), spread.total)
     return metric
 
 
 class _Part(Collector):
-    """What the Prometheus client takes for a registry, and writes down."""
+    """Wraps one metric family as a registry, for the Prometheus client's text writer."""
 
     def __init__(self, metric: Metric) -> None:
         self._metric = metric
@@ -187,5 +189,5 @@ def _texts(metric: Metric) -> Iterator[bytes]:
     for start in range(0, len(samples), _TURN):
         metric.samples = samples[start : start + _TURN]
         text = generate_latest(_Part(metric))
-        # Each begins with what it is, in two lines, and that may be said once.
+        # The HELP and TYPE lines may appear only once.
         yield text if not start else text.split(b"\n", 2)[2]

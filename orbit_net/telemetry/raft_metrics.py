@@ -22,21 +22,20 @@ __all__ = ["INSTRUMENTS", "KINDS", "count_raft"]
 
 _NODE: Final = ("orbit.node",)
 
-_TERM: Final = gauge("orbit.raft.term", "{term}", _NODE, "The term that a node is in")
-_LEADS: Final = gauge("orbit.raft.leads", "{node}", _NODE, "1 while a node leads, else 0")
-_FOLLOWS: Final = gauge("orbit.raft.knows_leader", "{node}", _NODE, "1 while a node knows who leads, itself or another")
-_CHANGES: Final = counter("orbit.raft.role_changes", "{change}", (*_NODE, "orbit.role"), "Roles that a node has taken")
-_COMMITTED: Final = gauge(
-    "orbit.raft.committed", "{entry}", _NODE, "The index up to which a node knows entries committed"
-)
-_APPLIED: Final = gauge("orbit.raft.applied", "{entry}", _NODE, "The index up to which its state machine has come")
+_TERM: Final = gauge("orbit.raft.term", "{term}", _NODE, "The node's current term")
+_LEADS: Final = gauge("orbit.raft.leads", "{node}", _NODE, "1 while the node is the leader, else 0")
+_FOLLOWS: Final = gauge("orbit.raft.knows_leader", "{node}", _NODE, "1 while the node knows a leader, else 0")
+_CHANGES: Final = counter("orbit.raft.role_changes", "{change}", (*_NODE, "orbit.role"), "Role changes, by new role")
+_COMMITTED: Final = gauge("orbit.raft.committed", "{entry}", _NODE, "The node's commit index")
+_APPLIED: Final = gauge("orbit.raft.applied", "{entry}", _NODE, "The last index applied to the state machine")
 _LAG: Final = gauge("orbit.raft.apply_lag", "{entry}", _NODE, "Committed entries that wait for the state machine")
 _PROPOSAL: Final = histogram(
-    *("orbit.raft.proposal.duration", "s", (*_NODE, "orbit.outcome")), "From a command to the answer that it is applied"
+    *("orbit.raft.proposal.duration", "s", (*_NODE, "orbit.outcome")),
+    "Time from proposing a command until it is applied",
 )
-_TAKEN: Final = counter("orbit.raft.snapshots.taken", "{snapshot}", _NODE, "Snapshots that a node has made")
-_INSTALLED: Final = counter("orbit.raft.snapshots.installed", "{snapshot}", _NODE, "Snapshots that its leader has sent")
-_SIZE: Final = gauge("orbit.raft.snapshot.size", "By", _NODE, "Bytes of the last snapshot that a node has made")
+_TAKEN: Final = counter("orbit.raft.snapshots.taken", "{snapshot}", _NODE, "Snapshots taken")
+_INSTALLED: Final = counter("orbit.raft.snapshots.installed", "{snapshot}", _NODE, "Snapshots received from a leader")
+_SIZE: Final = gauge("orbit.raft.snapshot.size", "By", _NODE, "Size of the last snapshot taken")
 
 INSTRUMENTS: Final = (
     *(_TERM, _LEADS, _FOLLOWS, _CHANGES, _COMMITTED, _APPLIED, _LAG, _PROPOSAL),

@@ -1,4 +1,4 @@
-"""Spans of the commands of Raft: that of who waits for one, and under it those of each node that has it."""
+"""OpenTelemetry spans of Raft proposals: the proposer's, with child spans on each node that handles the entry."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["RaftTraces"]
 
 
 class RaftTraces:
-    """Begins and ends the spans; ``fields`` are what travels with an entry of the log."""
+    """Starts and ends proposal spans. ``fields`` propagates the trace context with the log entry."""
 
     def __init__(self, tracer: Tracer, fields: TraceFields) -> None:
         self._tracer = tracer

@@ -1,4 +1,4 @@
-"""Counters, gauges and histograms of what is rare beside calls: connections, actors, transactions, terms of Raft."""
+"""Storage for counters, gauges and histograms with bounded label cardinality."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ Cell = TypeVar("Cell")
 Labels: TypeAlias = tuple[str, ...]
 
 OTHER: Final = "other"
-"""The label of what has none of its own (gRFC A66)."""
+"""The label value for everything beyond the cardinality limits (gRFC A66)."""
 
 COUNTING: Final = fork_safe_lock()
 """Held while a number changes: event loops in several threads share the cells, and ``+=`` is not atomic."""
 
 
 class Tally:
-    """A number that goes up, or up and down."""
+    """The value of a counter or gauge."""
 
     __slots__ = ("number",)
 
@@ -35,10 +35,10 @@ class Tally:
 
 
 class Cells(dict[Labels, Cell]):
-    """A cell for each key, ``cells["/a/b", "dns:///c:1"]``: ``make(labels)`` is called when it is first asked for.
+    """A dict that creates a cell with ``make(labels)`` on first access, such as ``cells["/a/b", "dns:///c:1"]``.
 
-    ``fold`` gives the labels of a key. With ``most`` of them there are no new ones: what comes then shares the cell
-    whose labels are all ``other``, so that neither who calls nor who is called decides how much memory this takes.
+    ``fold`` maps a key to its labels. Beyond ``most`` label sets, new keys share the cell labelled ``other``, so that
+    peers cannot grow the memory use.
     """
 
     __slots__ = ("_fold", "_make", "_most", "by_labels")
@@ -51,7 +51,7 @@ class Cells(dict[Labels, Cell]):
         self._most = most
         self._fold = fold
         self.by_labels: dict[Labels, Cell] = {}
-        """What there is to show. The dictionary itself remembers which cell a key has."""
+        """The cells by label set, for export. The dict itself caches the cell of each key."""
 
     def __missing__(self, key: Labels) -> Cell:
         labels = key if self._fold is None else self._fold(key)
@@ -77,10 +77,10 @@ class Tallies:
 
     def __init__(self, instruments: Iterable[Instrument], most: int) -> None:
         self._numbers: dict[Instrument, Cells[Tally]] = {}
-        self._spreads: dict[Instrument, Cells[Histogram]] = {}
+        self._histograms: dict[Instrument, Cells[Histogram]] = {}
         for one in instruments:
             if one.kind == "histogram":
-                self._spreads[one] = Cells(partial(_spread, one), most)
+                self._histograms[one] = Cells(partial(_histogram, one), most)
             else:
                 self._numbers[one] = Cells(_tally, most)
 
@@ -90,16 +90,16 @@ class Tallies:
             self._numbers[instrument][labels].number += number
 
     def set(self, instrument: Instrument, *labels: str, number: float) -> None:
-        """Have a gauge say ``number``."""
+        """Set a gauge."""
         self._numbers[instrument][labels].number = number
 
     def record(self, instrument: Instrument, *labels: str, value: float) -> None:
         """Count a value of a histogram."""
         with COUNTING:
-            self._spreads[instrument][labels].record(value)
+            self._histograms[instrument][labels].record(value)
 
     def forget_gauges(self) -> None:
-        """Forget how things are: nobody tells any more how they change."""
+        """Drop all gauges, which would go stale once observation stops."""
         for instrument, numbers in self._numbers.items():
             if instrument.kind == "gauge":
                 numbers.clear()
@@ -109,13 +109,13 @@ class Tallies:
         """Yield what was counted."""
         for instrument, numbers in self._numbers.items():
             yield instrument, [(labels, tally.number) for labels, tally in list(numbers.by_labels.items())]
-        for instrument, spreads in self._spreads.items():
-            yield instrument, list(spreads.by_labels.items())
+        for instrument, histograms in self._histograms.items():
+            yield instrument, list(histograms.by_labels.items())
 
 
 def _tally(_: Labels) -> Tally:
     return Tally()
 
 
-def _spread(instrument: Instrument, _: Labels) -> Histogram:
+def _histogram(instrument: Instrument, _: Labels) -> Histogram:
     return Histogram(instrument.bounds)

@@ -1,8 +1,8 @@
-"""Trace context in header fields: what a call brings, and what the calls that come of it take along.
+"""Reads and writes trace context in gRPC headers, with fast paths for the W3C format.
 
-The fields are those of an OpenTelemetry propagator, by default W3C's ``traceparent``, ``tracestate`` and ``baggage``.
-Its work costs as much as a third of a call. So what most calls bring, a caller's decision against a trace, is read from
-``traceparent`` alone, and goes on to the next server as it came; and a span without more is written here.
+The headers are those of an OpenTelemetry propagator: by default ``traceparent``, ``tracestate`` and ``baggage``. A
+propagator costs a third of a call, so an unsampled ``traceparent`` is recognised and forwarded without it, and a plain
+span's header is written directly.
 """
 
 from __future__ import annotations
@@ -40,17 +40,14 @@ _TRACEPARENT: Final = b"00-%b-%b-00" % (b"0" * 32, b"0" * 16)
 
 
 class Untraced(Context):
-    """The context of a call whose caller has decided against a trace. ``fields`` say so to the next server.
-
-    Whoever changes something in it gets another context, without them.
-    """
+    """The context of an unsampled call. ``fields`` are the headers to forward; a modified copy has none."""
 
     __slots__ = ("fields",)
     fields: Fields
 
 
 class _CallersSpan(NonRecordingSpan):
-    """The span of a remote caller, read from the header when somebody wants to know: few do."""
+    """The remote caller's span, parsed lazily from the headers."""
 
     def __init__(self, fields: Fields, propagator: TextMapPropagator) -> None:
         self._fields = fields
@@ -72,7 +69,7 @@ class TraceFields:
         self._is_w3c = b"traceparent" in self._names <= _TRACE | {b"baggage"}
 
     def read(self, fields: Fields) -> Context:
-        """Return the context that a request brings: an :class:`Untraced` one if it is not to be traced."""
+        """Return the trace context of a request; an :class:`Untraced` one if it is not sampled."""
         names, mine = self._names, []
         for field in fields:
             if field[0] in names:
@@ -92,9 +89,9 @@ class TraceFields:
         return untraced
 
     def write_decision(self, context: Context) -> Fields | None:
-        """Return what tells a server that somebody has decided against a trace in ``context``; None where nobody has.
+        """Return the headers of an unsampled ``context``, or None if it is sampled or has no span.
 
-        It is in one piece, for each call of a stub comes here.
+        Inlined, because every client call runs it.
         """
         if type(context) is Untraced:
             return context.fields
@@ -109,11 +106,11 @@ class TraceFields:
         return self._inject(context)
 
     def write(self, context: Context) -> Fields:
-        """Return what tells a server of ``context``."""
+        """Return the headers that propagate ``context``."""
         return context.fields if type(context) is Untraced else self.write_span(_span_in(context), context)
 
     def write_span(self, span: Span, context: Context) -> Fields:
-        """Return what tells a server of ``span``, which takes the place of the one in ``context``."""
+        """Return the headers that propagate ``context`` with ``span`` as its span."""
         if self._is_w3c and context.keys() <= _ONLY_SPAN:
             trace_id, span_id, _, flags, state, valid = span.get_span_context()
             if valid and not state:
@@ -149,7 +146,7 @@ def _extract(fields: Fields, propagator: TextMapPropagator) -> Context:
 
 
 def declined(context: Context) -> bool:
-    """Whether somebody has decided against a trace there."""
+    """Return whether ``context`` belongs to an unsampled trace."""
     if type(context) is Untraced:
         return True
     span = _span_in(context)

@@ -1,4 +1,4 @@
-"""Traces of calls: gRFC A72's spans and events, made of the events of :mod:`orbit_net.observe`."""
+"""OpenTelemetry spans and events of gRPC calls (gRFC A72), built on :mod:`orbit_net.observe`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _SHARED: Final = frozenset(
         "/orbit.transactions.TransactionExchange/Exchange",
     }
 )
-"""Streams between nodes that last as long as these, and carry what has many causes: they belong to no trace."""
+"""Long-lived streams between nodes, which multiplex many operations and so belong to no single trace."""
 
 
 class _Traced(CallObserver):
@@ -107,16 +107,16 @@ class _Traced(CallObserver):
 
 @set_module("orbit_net.telemetry.opentelemetry")
 class Traces:
-    """Records each call of this process as spans while it is open, in the program's own ``tracer_provider``.
+    """Records this process's calls as OpenTelemetry spans in ``tracer_provider`` while it is open.
 
-    A client has the span ``Sent.package.Service.Method`` under the caller's, and ``Attempt.…`` under that for each
-    attempt; a server has ``Recv.…`` under the attempt, and it is the current span of the handler. Messages are events.
-    The parent goes along in the header fields of ``propagator``. Without either, OpenTelemetry's global ones are used.
+    A client call has the span ``Sent.package.Service.Method``, with an ``Attempt.…`` child per attempt. On the server,
+    ``Recv.…`` is a child of the attempt and the handler's current span. Messages are span events. ``propagator``
+    carries the context in headers. Both arguments default to OpenTelemetry's global ones.
 
-    Invocations of actors are ``Invoke.Type.method`` at the caller, and under that ``Run.…`` at the actor. Transactions
-    and commands of Raft are a span at their caller, ``Transaction`` and ``Propose``.
+    An actor invocation has ``Invoke.Type.method`` at the caller and the child ``Run.…`` at the actor. Transactions and
+    Raft proposals have the spans ``Transaction`` and ``Propose``.
 
-    Where a caller has decided against a trace, there are no spans, and the next server is told the same.
+    An unsampled trace creates no spans, and the sampling decision is propagated.
 
     Example::
 
@@ -134,7 +134,7 @@ class Traces:
         self._observations: list[Observation | CallObservation] = []
 
     def open(self) -> Self:
-        """Begin to record the calls that begin from now on; no effect while it does."""
+        """Start tracing new calls. Has no effect if already open."""
         if not self._observations:
             self._observations = [
                 observe_calls(self._begin),
@@ -143,7 +143,7 @@ class Traces:
         return self
 
     def close(self) -> None:
-        """Record no more. The spans of calls that go on end now."""
+        """Stop tracing, and end the spans of calls in flight."""
         while self._observations:
             self._observations.pop().close()
         for other in self._others:
@@ -158,7 +158,7 @@ class Traces:
         self.close()
 
     def _begin(self, call: CallRecord) -> None:
-        """Begin a span. Where there is to be none, a context and a header is all that the call has of this."""
+        """Start a call's span. An unsampled call only gets its context and headers."""
         if call.method in _SHARED:
             return
         if call.side == "client":

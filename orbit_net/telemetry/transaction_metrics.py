@@ -20,17 +20,17 @@ _PHASE: Final = histogram(
     "Time from the beginning of a transaction to each of its phases, on coordinators and participants",
 )
 _DOUBTS: Final = gauge(
-    "orbit.transactions.in_doubt", "{vote}", _NODE, "Actors that have promised to commit, and know no decision yet"
+    "orbit.transactions.in_doubt", "{vote}", _NODE, "Actors that have voted yes and await the decision"
 )
 _SINCE: Final = gauge(
-    "orbit.transactions.in_doubt_since", "s", _NODE, "Unix time since when the first of them waits; 0 without any"
+    "orbit.transactions.in_doubt_since", "s", _NODE, "Unix time of the oldest in-doubt vote; 0 if there is none"
 )
 
 INSTRUMENTS: Final = (_PHASE, _DOUBTS, _SINCE)
 
 
 class TransactionMetrics:
-    """Counts phases, and remembers who is in doubt."""
+    """Records transaction phases, and tracks the in-doubt votes."""
 
     def __init__(self, tallies: Tallies) -> None:
         self._tallies = tallies
@@ -51,5 +51,5 @@ class TransactionMetrics:
         self._tallies.set(_SINCE, event.node, number=next(iter(doubts.values()), 0))
 
     def forget_open(self) -> None:
-        """Forget who is in doubt: nobody tells how it ends."""
+        """Drop the in-doubt votes, whose outcome will no longer be observed."""
         self._doubts.clear()

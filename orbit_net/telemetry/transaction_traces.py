@@ -1,4 +1,4 @@
-"""Spans of transactions."""
+"""OpenTelemetry spans of two-phase commit, on coordinators and participants."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ __all__ = ["TransactionTraces"]
 
 
 class TransactionTraces:
-    """Begins and ends the spans; ``fields`` are what travels with a transaction.
+    """Starts and ends transaction spans. ``fields`` propagates the trace context.
 
-    A coordinator has one from the beginning to the end of a transaction, and one from a restart on; a participant has
-    one for each actor, from its vote, or the restart, until it knows the decision: so long the actor is locked.
+    A coordinator's span covers the whole transaction. A participant has one span per actor, from its vote to the
+    decision, which is the time that the actor is locked. Recovery after a restart starts new spans.
     """
 
     def __init__(self, tracer: Tracer, fields: TraceFields) -> None:
@@ -88,7 +88,7 @@ class TransactionTraces:
         attributes = {"orbit.transaction.id": event.transaction_id.id, "orbit.node": event.node}
         if actor is not None:
             attributes["orbit.actor"] = str(actor)
-        # What a restart goes on with is no part of what its parent has waited for, whose end may never be told.
+        # Link to the original span too: it may never have been exported.
         links = [Link(get_current_span(parent).get_span_context())] if event.phase == "recover" else None
         span = self._tracer.start_span(name, parent, attributes=attributes, links=links)
         if span.is_recording():

@@ -1,4 +1,4 @@
-"""The pages of several processes as one: each serves its own in a folder, and one of them shows all."""
+"""Merges the Prometheus metrics of several worker processes, each served on a Unix socket in a shared directory."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 __all__ = ["merge_pages", "page_address", "read_pages"]
 
 _SUFFIX: Final = ".metrics"
-_PATIENCE: Final = 5.0
-"""Seconds that a process has to answer: one that is stuck must not keep Prometheus from the others."""
+_TIMEOUT: Final = 5.0
+"""The timeout per worker in seconds, so that a stuck one does not block the scrape."""
 
 
 def page_address(folder: str | os.PathLike[str]) -> str:
@@ -30,11 +30,11 @@ def page_address(folder: str | os.PathLike[str]) -> str:
 
 
 async def read_pages(folder: str | os.PathLike[str]) -> dict[str, str]:
-    """Return the pages in ``folder`` by the numbers of their processes, without those that have ended."""
+    """Return the metrics text of each live worker in ``folder``, by process ID."""
     pages: dict[str, str] = {}
 
     async def read(path: Path) -> None:
-        with anyio.move_on_after(_PATIENCE):
+        with anyio.move_on_after(_TIMEOUT):
             try:
                 pages[path.stem] = await _read(str(path))
             except (ConnectError, *LOST):

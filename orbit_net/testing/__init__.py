@@ -1,6 +1,6 @@
-"""For the tests of those who use orbit_net: no port, no sleep, and faults where they are wanted (docs/grpc/testing.md).
+"""Test utilities for applications: in-memory channels, virtual time and fault injection (docs/grpc/testing.md).
 
-Each name is loaded when it is asked for: pytest loads this package for its fixtures, in every run.
+Names are imported lazily, because pytest loads this package's plugin in every run.
 """
 
 from typing import TYPE_CHECKING

@@ -28,20 +28,27 @@ __all__ = ["ChannelFor"]
 
 _TARGET: Final = "memory:1"
 _CLOSE_GRACE: Final = 2.0
-"""Seconds that leaving waits for handlers and last frames; only a stream that stands still needs them."""
+"""Seconds to wait on exit for handlers and final frames; only a stalled stream needs them."""
 
 
 @set_module("orbit_net.testing")
 class ChannelFor(Openable):
-    """``async with`` gives a :class:`~orbit_net.client.Channel` to a server of ``services``, over memory.
+    """An async context manager that yields a :class:`~orbit_net.client.Channel` to an in-memory server.
 
-    The first three parameters are those of grpclib's class of this name: ``codec`` and ``status_details_codec`` are for
-    both sides. ``settings``, ``interceptors``, ``service_config`` and ``random`` are the channel's, ``server_settings``
-    and ``server_interceptors`` the server's. ``wrap`` may put something around the channel's end of each connection, a
-    :class:`~orbit_net.testing.FaultyStream` for example. Inside the block, ``server`` is the server and ``connector``
-    counts the connections.
+    Inside the block, ``server`` is the server and ``connector`` counts the connections. Both sides are closed on exit,
+    also after a cancellation. The first three parameters are those of grpclib's ``ChannelFor``.
 
-    Cancellation: leaving closes both sides whatever happens; an exception of the block passes through as it is.
+    Args:
+        services: The services to serve.
+        codec: The message codec of both sides.
+        status_details_codec: The codec of status details on both sides.
+        settings: The channel's settings.
+        interceptors: The channel's interceptors.
+        service_config: The channel's service config.
+        random: The channel's random number generator.
+        server_settings: The server's settings.
+        server_interceptors: The server's interceptors.
+        wrap: Wraps the client's end of each connection, for example in a :class:`~orbit_net.testing.FaultyStream`.
 
     Example::
 

@@ -1,4 +1,4 @@
-"""Time that passes when a test says so, or at once when everybody waits for it."""
+"""Virtual time for tests: a manually advanced clock, and an event loop clock that skips idle waits."""
 
 from __future__ import annotations
 
@@ -25,10 +25,9 @@ _GRAIN: Final = 2.0**-20
 
 @set_module("orbit_net.testing")
 class VirtualClock:
-    """A clock that stands still: call it for the time, in seconds.
+    """A clock that moves only when it is advanced. Call it to get the time in seconds.
 
-    For everything that takes its time as ``now`` or ``clock``: the pure policies (keepalive, backoff, breakers), pools,
-    registries.
+    Pass it to anything that takes ``now`` or ``clock``: keepalive and backoff policies, breakers, pools, registries.
 
     Example::
 
@@ -46,7 +45,7 @@ class VirtualClock:
         return self.now
 
     def advance(self, seconds: float | timedelta) -> float:
-        """Let time pass; return what it is then. Time does not go back: :class:`ConfigurationError`."""
+        """Advance the clock and return the new time. Raises :class:`ConfigurationError` for a negative duration."""
         self.now += duration("the time to pass", seconds, zero=True)
         return self.now
 
@@ -56,18 +55,16 @@ class VirtualClock:
 
 @asynccontextmanager
 async def virtual_time(*, patience: float | timedelta = 0.0) -> AsyncIterator[None]:
-    """Inside, a wait for time takes none: when every task waits, the clock jumps to the next deadline.
+    """Run a block in virtual time: whenever all tasks are waiting, the clock jumps to the next timer.
 
-    While a task runs the clock stands still, so what happens does not depend on how fast the machine is. It is for
-    programs whose tasks wait for each other and for time, over memory streams: deadlines, backoffs, idle timeouts and
-    keepalives of hours take microseconds, in their order. Sockets and threads need real time, of which ``patience``
-    seconds are given before each jump. Deadlines of scopes around the block pass as well.
+    The clock is stopped while a task runs, so results do not depend on the machine's speed. Over memory streams, hours
+    of deadlines, backoffs and keepalives take microseconds and fire in order. Sockets and threads need real time: the
+    loop waits ``patience`` real seconds for them before each jump. Deadlines of enclosing scopes follow the same clock.
 
-    It begins less than a microsecond ahead, at an instant to which whole seconds, halves and quarters add without
-    rounding: after ``sleep(5)`` it is exactly 5 s later, however long the machine has been up.
+    The start time is rounded up by less than a microsecond, so that ``sleep(5)`` advances the clock by exactly 5.
 
-    The event loop that runs is changed: on asyncio it must be one of the standard library, or
-    :class:`ConfigurationError` says so. Its clock never goes back, and goes on from there afterwards.
+    This patches the running event loop. On asyncio it needs a standard library loop, and raises
+    :class:`ConfigurationError` otherwise. After the block, the clock continues from the virtual time.
     """
     seconds = duration("patience", patience, zero=True)
     loop = running_loop()
@@ -94,7 +91,7 @@ def _round_instant(now: float) -> float:
 
 @contextmanager
 def _stopped_by(now: Callable[[], float]) -> Iterator[None]:
-    """Have observers told of calls in the same time."""
+    """Make observers measure call durations on the same clock."""
     before, stopwatch.now = stopwatch.now, now
     try:
         yield
@@ -103,7 +100,7 @@ def _stopped_by(now: Callable[[], float]) -> Iterator[None]:
 
 
 def _clock_of_trio() -> Any:
-    """Return the clock of the trio that runs, which can jump: its own cannot, and is replaced for good."""
+    """Return the running trio's mock clock, permanently replacing the real clock if necessary."""
     lowlevel = trio_module().lowlevel
     clock = lowlevel.current_clock()
     if hasattr(clock, "autojump_threshold"):
@@ -116,12 +113,14 @@ def _clock_of_trio() -> Any:
 
 
 class _Jumping:
-    """Let the selector of an asyncio loop move the clock on, instead of waiting for a deadline."""
+    """Patches an asyncio loop's selector to advance the clock instead of waiting for a timer."""
 
     def __init__(self, loop: Any, patience: float) -> None:
         selector = getattr(loop, "_selector", None)
         if selector is None:
-            raise ConfigurationError(f"the clock of {type(loop).__name__} cannot jump: use a loop of asyncio itself")
+            raise ConfigurationError(
+                f"virtual time does not support {type(loop).__name__}: use a standard asyncio loop"
+            )
         self._loop = loop
         self._selector = selector
         # The loop's own, whatever block stands around this one, or has stood on this loop before.

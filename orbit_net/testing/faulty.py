@@ -1,4 +1,4 @@
-"""A byte stream that breaks, ends or stands still at a chosen byte."""
+"""Fault injection for tests: a byte stream that breaks, ends or stalls at a chosen byte offset."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _CHUNK: Final = 65_536
 @set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What happens when ``at`` bytes have passed in one direction and more are to follow."""
+    """The base class of faults that a :class:`FaultyStream` injects after ``at`` bytes in one direction."""
 
     at: int
 
@@ -34,9 +34,9 @@ class Fault:
             raise ConfigurationError(f"{type(self).__name__}.at is {self.at!r}; it must not be negative")
 
     async def strike(self, stream: ByteStream) -> None:
-        """Do it to the stream underneath, in the operation that would pass the byte; what this raises, it raises.
+        """Inject the fault into the underlying stream. An exception propagates from the read or write in progress.
 
-        After :class:`anyio.EndOfStream` the direction stays at its end; otherwise the bytes go on.
+        After :class:`anyio.EndOfStream` that direction stays closed; otherwise the remaining bytes follow.
         """
         raise NotImplementedError
 
@@ -44,13 +44,13 @@ class Fault:
 @set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Break(Fault):
-    """The connection is lost: the stream is closed and :class:`anyio.BrokenResourceError` raised.
+    """A fault that drops the connection: it closes the stream and raises :class:`anyio.BrokenResourceError`.
 
-    So a frame that was being sent is torn: the other end reads its beginning, and then the end of the stream.
+    A frame that is being sent is truncated.
     """
 
     async def strike(self, stream: ByteStream) -> None:
-        """Lose the connection."""
+        """Close the stream and raise :class:`anyio.BrokenResourceError`."""
         await anyio.aclose_forcefully(stream)
         raise anyio.BrokenResourceError
 
@@ -58,20 +58,20 @@ class Break(Fault):
 @set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class End(Fault):
-    """The other side has closed in good order: what is received ends with :class:`anyio.EndOfStream`.
+    """A fault that simulates a graceful close by the peer: reads raise :class:`anyio.EndOfStream`.
 
-    What is sent is swallowed, as by a peer that no longer reads.
+    In the sending direction, further writes are discarded.
     """
 
     async def strike(self, stream: ByteStream) -> None:
-        """End what is received."""
+        """Raise :class:`anyio.EndOfStream`."""
         raise anyio.EndOfStream
 
 
 @set_module("orbit_net.testing")
 @dataclass(frozen=True, slots=True)
 class Pause(Fault):
-    """Nothing passes for ``seconds`` (those of the event loop), or until the event ``until`` is set."""
+    """A fault that stalls the stream for ``seconds`` of event loop time, or until the event ``until`` is set."""
 
     seconds: Seconds = a_time(0.0)
     until: anyio.Event | None = None
@@ -81,7 +81,7 @@ class Pause(Fault):
         settle(self, "seconds", zero=True)
 
     async def strike(self, stream: ByteStream) -> None:
-        """Wait."""
+        """Wait until the pause is over."""
         if self.until is not None:
             await self.until.wait()
         else:
@@ -90,14 +90,18 @@ class Pause(Fault):
 
 @set_module("orbit_net.testing")
 class FaultyStream(ByteStream):
-    """``stream`` with faults: in what is sent through it, and in what is received.
+    """A byte stream that injects faults into ``stream`` at given byte offsets.
 
-    Each happens once, in the order of its byte; bytes before it pass, those after it too, if there is anything left to
-    pass through. ``pieces`` cuts what is received into that many bytes at most, so that a reader sees every border.
-    ``sent`` and ``received`` count the bytes that have passed. Otherwise it behaves like ``stream``; a cancelled
-    :meth:`send` may have sent a part.
+    Each fault fires once. ``sent`` and ``received`` count the bytes passed. A cancelled :meth:`send` may have sent a
+    part.
 
-    Example: the client loses its connection in the middle of the 100th byte that the server sends::
+    Args:
+        stream: The underlying stream.
+        send: Faults in the sending direction.
+        receive: Faults in the receiving direction.
+        pieces: The maximum size of each read, to exercise a parser's chunk boundaries.
+
+    Example: the client loses its connection at the 100th byte from the server::
 
         connector = MemoryConnector(tasks, accept, wrap=lambda stream: FaultyStream(stream, receive=[Break(99)]))
     """
@@ -123,7 +127,7 @@ class FaultyStream(ByteStream):
         self._swallows = False
 
     async def send(self, item: bytes) -> None:
-        """Send what comes before the next fault, and let that happen."""
+        """Send ``item``, injecting the faults whose offsets fall within it."""
         while not self._swallows:
             faults = self._of_send
             room = faults[0].at - self.sent if faults else len(item)
@@ -141,7 +145,7 @@ class FaultyStream(ByteStream):
                 self._swallows = True
 
     async def receive(self, max_bytes: int = _CHUNK) -> bytes:
-        """Receive what comes before the next fault, or let that happen."""
+        """Receive bytes up to the next fault, or inject that fault."""
         while self._of_receive and self._of_receive[0].at <= self.received:
             fault = self._of_receive.popleft()
             try:
@@ -173,7 +177,7 @@ class FaultyStream(ByteStream):
 
     @property
     def extra_attributes(self) -> Mapping[Any, Callable[[], Any]]:
-        """Those of the stream."""
+        """The underlying stream's attributes."""
         return self._stream.extra_attributes
 
     def __repr__(self) -> str:

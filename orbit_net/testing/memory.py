@@ -1,4 +1,4 @@
-"""Byte streams in memory, and networks of them: no socket, so every step is a scheduling step."""
+"""In-memory byte streams, connectors and networks, for deterministic tests without sockets."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ __all__ = ["MemoryConnector", "MemoryNetwork", "memory_pair"]
 
 
 def memory_pair(capacity: int = 16) -> tuple[ByteStream, ByteStream]:
-    """Return the two ends of a connection; each direction holds at most ``capacity`` writes that were not read yet.
+    """Return the two ends of an in-memory connection. Each direction buffers ``capacity`` writes.
 
-    Both have to be closed.
+    Close both ends after use.
     """
     there: Any
     back: Any
@@ -39,11 +39,11 @@ def memory_pair(capacity: int = 16) -> tuple[ByteStream, ByteStream]:
 
 @set_module("orbit_net.testing")
 class MemoryConnector:
-    """A connector for a :class:`~orbit_net.client.Channel`: hands the other end of each new stream to ``accept``.
+    """An in-memory connector for a :class:`~orbit_net.client.Channel`, which passes each connection to ``accept``.
 
-    ``accept`` (``server.serve_stream``, for example) runs in ``tasks``. ``wrap`` may put something around the channel's
-    end, a :class:`~orbit_net.testing.FaultyStream` for example. ``connects`` counts the attempts, ``links`` are the
-    channel's ends of all streams so far.
+    ``accept`` (such as ``server.serve_stream``) runs in ``tasks``. ``wrap`` wraps the channel's end, for example in a
+    :class:`~orbit_net.testing.FaultyStream`. ``connects`` counts the connection attempts, and ``links`` has the
+    channel's end of each connection.
 
     Example::
 
@@ -67,7 +67,7 @@ class MemoryConnector:
         self._wrap = wrap
 
     async def __call__(self) -> ByteStream:
-        """Connect. Does not wait."""
+        """Create a connection and return the channel's end."""
         self.connects += 1
         ours, theirs = memory_pair()
         if self._wrap is not None:
@@ -82,11 +82,11 @@ class MemoryConnector:
 
 @set_module("orbit_net.testing")
 class MemoryNetwork:
-    """Servers by their targets, in memory. What they accept runs in ``tasks``.
+    """An in-memory network of servers, addressed by target. Accepted connections run in ``tasks``.
 
-    ``down`` are targets that refuse new connections; ``connects`` are the targets of all attempts so far, refused ones
-    included; ``streams`` are both ends of each connection that was made and not cut, the connecting one first. Call
-    :meth:`close` before ``tasks`` ends.
+    Targets in ``down`` refuse new connections. ``connects`` lists the target of every attempt, including refused ones.
+    ``streams`` has the (client, server) ends of each connection that has not been cut. Call :meth:`close` before
+    ``tasks`` exits.
 
     Example::
 
@@ -105,11 +105,11 @@ class MemoryNetwork:
         self._accept: dict[str, Callable[[ByteStream], Coroutine[Any, Any, None]]] = {}
 
     def serve(self, target: str, accept: Callable[[ByteStream], Coroutine[Any, Any, None]]) -> None:
-        """Let ``accept(stream)`` have the connections to ``target``, instead of who had them before."""
+        """Pass new connections to ``target`` to ``accept(stream)``, replacing any earlier handler."""
         self._accept[target] = accept
 
     async def connect(self, target: str) -> ByteStream:
-        """Connect, or raise :class:`ConnectError` when nobody serves ``target`` or it is down. Does not wait."""
+        """Connect to ``target``. Raises :class:`ConnectError` if it is down or has no server."""
         self.connects.append(target)
         if target in self.down or target not in self._accept:
             raise ConnectError(f"nobody listens at {target}")
@@ -123,14 +123,14 @@ class MemoryNetwork:
         return partial(self.connect, target)
 
     async def cut(self) -> None:
-        """Break every open connection, as a cable does: both ends lose it at once."""
+        """Break every open connection at both ends."""
         streams, self.streams = self.streams, []
         for pair in streams:
             for end in pair:
                 await end.aclose()
 
     async def close(self) -> None:
-        """Break what is open and refuse everything from now on: a server may be cancelled before it has begun."""
+        """Break all connections and refuse new ones."""
         self._accept.clear()
         await self.cut()
 

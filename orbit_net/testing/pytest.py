@@ -35,9 +35,9 @@ _ABSENT: Final = "absent"
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Have orbit_net imported as ever: pytest rewrites the asserts of whatever package has a plugin.
+    """Turn off pytest's assertion rewriting for orbit_net, which applies to every package with a plugin.
 
-    That would take half a second of each run where no compiled files are written, as in many containers.
+    Without a bytecode cache, as in many containers, rewriting costs half a second per run.
     """
     marked: set[str] = getattr(getattr(pluginmanager, "rewrite_hook", None), "_must_rewrite", set())
     marked.discard("orbit_net")
@@ -45,9 +45,9 @@ def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
 
 @pytest.fixture
 def channel_for(_orbit_net_opener: Opener) -> Callable[..., Awaitable[Channel]]:
-    """Return ``await channel_for(services)``: a channel to them in memory, which is closed after the test.
+    """Provide ``await channel_for(services)``, which returns a channel to a new in-memory server.
 
-    It takes what :class:`orbit_net.testing.ChannelFor` takes. Each call makes a server and a channel of their own.
+    It takes the arguments of :class:`orbit_net.testing.ChannelFor`. Both are closed after the test.
     """
 
     async def open_channel(services: Collection[Any], *args: Any, **options: Any) -> Channel:
@@ -59,9 +59,9 @@ def channel_for(_orbit_net_opener: Opener) -> Callable[..., Awaitable[Channel]]:
 
 @pytest.fixture
 def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
-    """Return ``await server(services)``: the target of a server on a free port of this machine, closed after the test.
+    """Provide ``await server(services)``, which starts a server on a free loopback port and returns its target.
 
-    It takes what :class:`orbit_net.server.Server` takes.
+    It takes the arguments of :class:`orbit_net.server.Server`. The server is closed after the test.
     """
 
     async def serve(services: Collection[Any], **options: Any) -> str:
@@ -98,7 +98,7 @@ def virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture
 def _orbit_net_opener(request: pytest.FixtureRequest) -> Opener:
-    """Return what opens an object until the test, and the fixtures that use it, have ended."""
+    """Return a function that opens an object and closes it after the test and its fixtures."""
     test = request.node
     if test.get_closest_marker("asyncio") and request.config.getoption("asyncio_mode", _ABSENT) is not _ABSENT:
         return partial(_open_in_this_loop, test)

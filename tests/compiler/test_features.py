@@ -169,9 +169,9 @@ def test_values_that_are_none_of_a_closed_enum(generated: Generated) -> None:
     ):
         with pytest.raises(EncodeError) as caught:
             CODEC.encode(message, module.M)
-        assert str(caught.value) == f"{path}: 7 is no value of the closed enum Colour"
+        assert str(caught.value) == f"{path}: 7 is not a value of the closed enum Colour"
     module = generated.module("closed")
-    with pytest.raises(EncodeError, match=r"M\.r36\[0\]: 300 is no value of the closed enum Colour"):
+    with pytest.raises(EncodeError, match=r"M\.r36\[0\]: 300 is not a value of the closed enum Colour"):
         CODEC.encode(module.M(r36=[300]), module.M)
 
 

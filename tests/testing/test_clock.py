@@ -213,7 +213,7 @@ async def test_a_foreign_loop(anyio_backend, monkeypatch):
         call_soon_threadsafe = None
 
     monkeypatch.setattr("anyio.lowlevel.current_token", Foreign)
-    with pytest.raises(ConfigurationError, match="the clock of Foreign cannot jump"):
+    with pytest.raises(ConfigurationError, match="does not support Foreign"):
         async with virtual_time():
             pass
     assert asyncio.get_running_loop().time()

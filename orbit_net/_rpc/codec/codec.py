@@ -1,4 +1,4 @@
-"""The codec of a channel or a server: what it must be, the compiled one, and the one that asks the messages."""
+"""The codec interface of channels and servers, the compiled codec, and a codec that uses the messages' own methods."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 
 
 _ELEMENTS: Final = 100_000
-"""Elements of one message at most, where nobody has said otherwise."""
+"""The default limit on the elements of one message."""
 _USUAL_SIZE: Final = 4_194_304
 """The size limit in bytes that ``_ELEMENTS`` goes with."""
 
 
 @set_module("orbit_net.codec")
 class AnyCodec(Protocol):
-    """What a channel or a server needs to know about messages; grpclib's codecs fit as well.
+    """The interface of a message codec for channels and servers. grpclib's codecs implement it too.
 
-    A codec may have ``__content_subtype__``: it is written after ``application/grpc+``; without it, or when it is
-    ``proto``, the content type is plain ``application/grpc``, which every peer reads as protobuf.
+    An optional ``__content_subtype__`` attribute is appended to ``application/grpc+``. If it is absent or ``proto``,
+    the content type is plain ``application/grpc``, which means protobuf.
     """
 
     def encode(self, message: Any, message_type: Any) -> bytes:
@@ -39,11 +39,10 @@ class AnyCodec(Protocol):
 
 @set_module("orbit_net.codec")
 class MessageCodec:
-    """Protobuf messages by their own methods: betterproto2, betterproto and google.protobuf classes alike.
+    """A protobuf codec that calls the messages' own ``SerializeToString`` and ``FromString`` methods.
 
-    All three write by ``SerializeToString`` and read by ``FromString``. Raises :class:`MessageTypeError`, which is an
-    :class:`EncodeError`, for an object that is not of the expected type and :class:`DecodeError` for bytes that do not
-    parse.
+    It works with betterproto2, betterproto and google.protobuf classes. Raises :class:`MessageTypeError` (an
+    :class:`EncodeError`) for an object of the wrong type, and :class:`DecodeError` for invalid bytes.
     """
 
     __content_subtype__ = "proto"
@@ -67,30 +66,27 @@ class MessageCodec:
 
 @set_module("orbit_net.codec")
 class Codec:
-    """Protobuf for betterproto2's classes by functions compiled for each; other classes by their own methods.
+    """The default protobuf codec: compiled functions for betterproto2 classes, the messages' own methods for others.
 
-    The first message of a class costs some milliseconds; the class keeps what was compiled for it. Messages from
-    ``orbit-net gen`` use the same functions for ``bytes(message)`` and ``parse``. Where betterproto2's own methods
-    depart from the specification of protobuf, the codec follows the specification.
+    A class is compiled on first use, which takes a few milliseconds. Messages from ``orbit-net gen`` use the same
+    functions for ``bytes(message)`` and ``parse``. Where betterproto2 departs from the protobuf specification, the
+    codec follows the specification.
 
-    A Python value that does not fit its field, a missing required field or a second member of a oneof raises
-    :class:`EncodeError` with the path of the field, a message of another class :class:`MessageTypeError`, and invalid
-    input :class:`DecodeError` with the offset in bytes and the path. A hundred messages may be nested, groups and map
-    entries included, as in google's parsers. Timestamps and Durations keep their nanoseconds; one that is out of range
-    can be forwarded, and raises :class:`DecodeError` where it is used.
+    A value that does not fit its field, a missing required field or a second oneof member raises :class:`EncodeError`
+    with the field's path. A message of another class raises :class:`MessageTypeError`. Invalid input raises
+    :class:`DecodeError` with the byte offset and the path. Messages may be nested 100 deep, counting groups and map
+    entries, as in Google's parsers. Timestamps and Durations keep their nanoseconds; one that is out of range can be
+    forwarded, and raises :class:`DecodeError` when it is used.
 
-    ``max_elements`` bounds what one message may cost, since time goes by elements and not by bytes: 4 MiB, the default
-    limit of a received message, hold 2 million empty messages, or 5 seconds. An element is a field, wherever it is
-    nested, also in an unknown group; one more for each sixteen fields of the class of a message, since each must be
-    set; a packed enum value; four packed numbers, where one of the field takes two bytes or more. Packed numbers of
-    one byte or of fixed width, strings and bytes cost nothing beside: Python copies them at once, 4 MiB in 70 ms or
-    less. Measured at the default of 100,000 with 4 MiB of the worst of each kind, until all is read or refused: empty
-    messages 30 ms (of a class with 27 fields 110 ms), unknown fields 45 ms, map entries 94 ms, one-byte packed
-    fields 17 ms, packed numbers of two bytes 50 ms (400,000 of them), unknown enum numbers 85 ms, timestamps 135 ms;
-    damage at the end, which is looked for a second time, 170 ms. Messages of up to 32 KiB are not counted.
+    ``max_elements`` bounds the CPU time of decoding one message, which depends on elements rather than bytes: 4 MiB can
+    hold 2 million empty messages, which take 5 seconds. These count as one element each: a field at any depth, also in
+    an unknown group; every sixteen declared fields of a decoded message; a packed enum value; four packed varints, if
+    any in the field is longer than a byte. Other packed numbers, strings and bytes are copied in bulk and cost nothing
+    extra. At the default of 100,000, the worst 4 MiB input that was measured takes 170 ms. Messages of up to 32 KiB are
+    not counted.
 
-    A channel or a server that is given no codec allows 100,000 elements for each 4 MiB of its ``max_receive_message``,
-    and never fewer. A message with more ends its call with RESOURCE_EXHAUSTED.
+    A channel or server without an explicit codec allows 100,000 elements per 4 MiB of its ``max_receive_message``, and
+    never fewer. A message with more fails its call with RESOURCE_EXHAUSTED.
     """
 
     __content_subtype__ = "proto"
@@ -103,11 +99,11 @@ class Codec:
         self._encoders: dict[Any, Callable[[Any], bytes]] = {}
         self._decoders: dict[Any, Callable[..., Any]] = {}
         self._others = MessageCodec()
-        _functions()  # loaded now, if there will be messages for it, and not in the first call
+        _functions()  # import now, not during the first call
 
     @property
     def is_usual(self) -> bool:
-        """Whether it is the one of everybody who names none: then another one like it does the same."""
+        """Whether this codec has the default settings, so that any other default codec is equivalent."""
         return type(self) is Codec and self.max_elements == self._usual_elements
 
     def encode(self, message: Any, message_type: Any) -> bytes:
@@ -162,10 +158,10 @@ def decode_failure(what: str, error: Exception) -> tuple[Status, str]:
 
 
 def _functions() -> ModuleType | None:
-    """Return the module that compiles message classes of betterproto2; None while nobody can have any."""
+    """Return the module that compiles betterproto2 classes, or None if betterproto2 has not been imported."""
     if "betterproto2" not in sys.modules:
         return None
-    from orbit_net._rpc.codec import functions  # noqa: PLC0415 - betterproto2 is slow to load, and not everybody's
+    from orbit_net._rpc.codec import functions  # noqa: PLC0415 - betterproto2 is slow to import
 
     return functions
 
@@ -180,6 +176,6 @@ def _check_type(message: Any, message_type: Any) -> None:
 
 
 def content_type_of(codec: AnyCodec) -> bytes:
-    """Return the content type that a codec's messages travel under."""
+    """Return the HTTP content type for a codec's messages."""
     subtype = getattr(codec, "__content_subtype__", "proto")
     return b"application/grpc" if subtype == "proto" else f"application/grpc+{subtype}".encode()

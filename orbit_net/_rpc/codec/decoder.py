@@ -1,7 +1,7 @@
-"""Writes the decoder of one message class: a loop over the tags, a paragraph a tag.
+"""Generates the Python source of a message class's decoder: a loop with one branch per tag.
 
-The loop looks only ahead of itself: a value that runs over the end is seen when the loop ends behind it. What does not
-parse makes the text raise something; what it was is found out afterwards.
+The loop does not bounds-check each value; an overrun is detected when it ends. Invalid input raises an arbitrary
+exception, and ``explain`` then finds the cause.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 _LEAF: Final = 4
-"""Tags that are compared one after the other; more of them are searched by halves."""
+"""The number of tags compared sequentially; more are dispatched by binary search."""
 
 
 def write_decoder(
@@ -72,7 +72,7 @@ def write_decoder(
 
 
 def is_plain(cls: type[Message]) -> bool:
-    """Whether a message may be made without calling the class: nobody would notice."""
+    """Return whether instances can be created without calling the class, because it has no construction hooks."""
     return is_compilable(cls) and cls.__post_init__ is Message.__post_init__ and cls.__new__ is object.__new__
 
 

@@ -1,6 +1,6 @@
-"""Writes the encoder of one message class: straight-line Python, one paragraph a field.
+"""Generates the Python source of a message class's encoder: straight-line code with one block per field.
 
-A value that is out of range or of the wrong type makes the text raise something; what it was is found out afterwards.
+An invalid value raises an arbitrary exception, and ``explain`` then finds the cause.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def write_encoder(source: Source, fields: list[Field]) -> None:
                 _repeated(source, field)
             else:
                 _single(source, field, flags.get(field.group))
-        # Of a later version of the message: whoever passes it on must not lose them (protobuf, "Unknown Fields").
+        # Fields of a newer schema must survive forwarding (protobuf, "Unknown Fields").
         with source.block("if message._unknown_fields:"):
             source.line("parts.append(message._unknown_fields)")
         source.line('return b"".join(parts)')
@@ -73,7 +73,7 @@ def _single(source: Source, field: Field, flag: str | None) -> None:
         with source.block(f"if data != {bytes(FIXED[kind.type][1])!r}:"):
             source.line(f"parts += ({write(field.tag())!r}, data)")
     else:
-        # Implicit presence: the default is not written, and who reads nothing sets it (protobuf, "Field Presence").
+        # Implicit presence: the default value is not written (protobuf, "Field Presence").
         default = {"string": 'value != ""', "bytes": 'value != b""'}
         with source.block(f"if {default.get(kind.type, 'value != 0')}:"):
             _value(source, kind, label, field.tag())

@@ -1,6 +1,6 @@
-"""Says what is wrong with bytes or with a message that the compiled functions have refused.
+"""Finds the cause and the field path after a compiled encoder or decoder has failed.
 
-Slow and careful: it walks the same way once more, field by field, and stops at the first fault.
+This is the slow path: it walks the input again, field by field, and stops at the first error.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class _Fault(Exception):
-    """Carries an explanation up."""
+    """Carries an error's reason, offset and path out of the walk."""
 
     def __init__(self, reason: str, offset: int, path: str) -> None:
         super().__init__(reason)
@@ -62,24 +62,24 @@ class _Walk:
     def _tags(
         self, position: int, end: int, depth: int, path: str, path_of: Callable[[int], str]
     ) -> Iterator[tuple[int, int, str]]:
-        """Give the place behind the tag, the tag and the path of each field."""
+        """Yield the position after the tag, the tag and the path of each field."""
         if not depth:
             raise _Fault("nested too deeply", position, path)
         while position < end:
             start = position
             tag, position = self._tag(position, end, path)
             if tag < 8:
-                raise _Fault("0 is no field number", start, path)
+                raise _Fault("invalid field number 0", start, path)
             where = path_of(tag >> 3)
             yield position, tag, where
             position = self._after(position, end, tag, depth, where)
 
     def _after(self, position: int, end: int, tag: int, depth: int, path: str) -> int:
         if tag & 7 in (4, 6, 7):
-            what = "an end of a group that was not begun" if tag & 7 == 4 else f"wire type {tag & 7} does not exist"
+            what = "an end-group tag without a start" if tag & 7 == 4 else f"wire type {tag & 7} does not exist"
             raise _Fault(f"field {tag >> 3}: {what}", position, path)
         try:
-            # The budget cannot run out: an element takes one byte at least. That there are too many was said before.
+            # The element budget cannot run out: an element takes at least one byte.
             return skip(self._data, position, end, tag, depth, [len(self._data)])
         except (Broken, IndexError):
             raise _Fault(f"field {tag >> 3}: {self._shortage(position, end, tag)}", position, path) from None
@@ -93,10 +93,10 @@ class _Walk:
                 size, position = prefix(self._data, position)
             except (Broken, IndexError):
                 return "the length is longer than five bytes or cut off"
-            return f"{size} bytes are announced and {max(0, end - position)} are left"
+            return f"the length is {size} bytes, but only {max(0, end - position)} are left"
         if wire == 3:
             return "the group is broken, cut off or nested too deeply"
-        return f"{8 if wire == 1 else 4} bytes are due and {end - position} are left"
+        return f"expected {8 if wire == 1 else 4} bytes, but only {end - position} are left"
 
     def _tag(self, position: int, end: int, path: str) -> tuple[int, int]:
         try:
@@ -146,7 +146,7 @@ class _Walk:
         if kind.type in FIXED:
             size = FIXED[kind.type][1]
             if (stop - start) % size:
-                raise _Fault(f"{stop - start} bytes of packed values of {size}", start, path)
+                raise _Fault(f"{stop - start} bytes of packed values are not a multiple of {size}", start, path)
             return
         values = self._data[start:stop]
         # No byte has the bit that says that more follow: each is a value.
@@ -162,7 +162,7 @@ class _Walk:
             try:
                 self._data[start:stop].decode()
             except UnicodeDecodeError as error:
-                raise _Fault(f"no UTF-8: {error.reason}", start + error.start, path) from None
+                raise _Fault(f"invalid UTF-8: {error.reason}", start + error.start, path) from None
         elif kind.type == "message":
             self.message(start, stop, kind.cls, depth, path)
 
@@ -249,8 +249,8 @@ def _check_nested(value: Any, kind: Kind, depth: int, path: str) -> None:
     if kind.wrapper:
         try:
             value = cls.from_wrapped(value)
-        except Exception as error:  # noqa: BLE001 - whatever the class says about the value
-            raise _Fault(f"{type(value).__name__} makes no {cls.__name__}: {error}", 0, path) from None
+        except Exception as error:  # noqa: BLE001 - the class may raise anything
+            raise _Fault(f"cannot convert {type(value).__name__} to {cls.__name__}: {error}", 0, path) from None
     _check_message(value, cls, depth - 1, path)
 
 
@@ -264,7 +264,7 @@ def _check_native(value: Any, kind: Kind, path: str) -> None:
             raise _Fault(f"the timedelta {value} is longer than a Duration can be ({LONGEST} seconds)", 0, path)
     elif not isinstance(value, datetime):
         raise _wrong("a datetime", value, path)
-    # Each machine would take it for another moment.
+    # A naive datetime means a different instant in each time zone.
     elif value.tzinfo is None:
         raise _Fault(f"the datetime {value} has no time zone", 0, path)
 
@@ -275,7 +275,9 @@ def _check_string(value: Any, kind: Kind, path: str) -> None:
     try:
         value.encode("utf-8", "strict" if kind.verify_utf8 else "surrogateescape")
     except UnicodeEncodeError as error:
-        raise _Fault(f"the string has no UTF-8: {error.reason} at character {error.start}", 0, path) from None
+        raise _Fault(
+            f"the string cannot be encoded as UTF-8: {error.reason} at character {error.start}", 0, path
+        ) from None
 
 
 def _check_float(value: Any, kind: Kind, path: str) -> None:
@@ -299,8 +301,8 @@ def _check_integer(value: Any, kind: Kind, path: str) -> None:
         raise _Fault(f"{value!r} is out of range for {kind.type} ({low} to {high})", 0, path)
     # A reader takes it for an unknown field (proto2), and the value would be lost.
     if kind.closed and value not in list(kind.cls):
-        raise _Fault(f"{int(value)} is no value of the closed enum {kind.cls.__name__}", 0, path)
+        raise _Fault(f"{int(value)} is not a value of the closed enum {kind.cls.__name__}", 0, path)
 
 
 def _wrong(expected: str, value: Any, path: str) -> _Fault:
-    return _Fault(f"{expected} is due, not {type(value).__name__} {value!r:.80}", 0, path)
+    return _Fault(f"expected {expected}, got {type(value).__name__} {value!r:.80}", 0, path)

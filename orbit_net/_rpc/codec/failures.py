@@ -1,4 +1,4 @@
-"""The errors that the methods of a message raise: each is also of the class that betterproto2's method raises."""
+"""Errors of message methods. Each also derives from the class that betterproto2's own method raises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The functions that are compiled for a message class, with limits, and errors that say where."""
+"""Wraps the compiled encoders and decoders with depth and element limits, and with errors that name the field."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 
 
 DEPTH: Final = 101
-"""A message and a hundred messages within each other: the limit of all other protobuf parsers."""
+"""The top-level message plus 100 nested levels, the limit of other protobuf parsers."""
 _SMALL: Final = 32768
-"""Bytes of a message whose elements need not be counted: it cannot be long about them."""
+"""Messages up to this many bytes are decoded without counting their elements."""
 
 
 def compiled_encoder(cls: Any) -> Callable[[Any], bytes] | None:
-    """Return what encodes messages of ``cls``; None for a class of others. See :func:`encode_error`."""
+    """Return the encoder of ``cls``, or None if it cannot be compiled. See :func:`encode_error`."""
     return encoder_of(cls) if is_compilable(cls) else None
 
 
 def compiled_decoder(cls: Any, limit: int) -> Callable[[bytes], Any] | None:
-    """Return what decodes messages of ``cls`` with at most ``limit`` elements, or raises :class:`DecodeError`.
+    """Return a decoder of ``cls`` that allows ``limit`` elements, or None if the class cannot be compiled.
 
-    None for a class of others.
+    The decoder raises :class:`DecodeError`.
     """
     if not is_compilable(cls):
         return None
@@ -88,7 +88,7 @@ def _check_required(message: Any, error: type[DecodeError]) -> None:
 
 
 def encode_error(message: Any, error: Exception) -> EncodeError:
-    """Return what to raise where a compiled encoder has raised ``error``: it says what is wrong with ``message``."""
+    """Return the :class:`EncodeError` that explains why a compiled encoder raised ``error`` for ``message``."""
     name = type(message).__name__
     if isinstance(error, RecursionError):
         return EncodeError(f"{name} cannot be encoded: nested too deeply")

@@ -1,4 +1,4 @@
-"""What the generated functions call for whatever is rare: long varints, unknown fields, odd types."""
+"""Helpers that generated encoders and decoders call on slow paths: long varints, unknown fields, unusual types."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ ZIGZAG: Final = tuple(value >> 1 ^ -(value & 1) for value in range(128))
 """The signed numbers that varints of one byte stand for."""
 
 FIELDS_AN_ELEMENT: Final = 16
-"""A message counts as one element more for so many fields of its class: each has to be set, also when none comes."""
+"""Decoding a message costs one extra element per this many declared fields, since each must be initialised."""
 
 _MASK: Final = 2**64 - 1
 _CONTINUED: Final = bytes(range(128, 256))
@@ -160,7 +160,7 @@ def unsigned64(value: int) -> bytes:
 
 
 def boolean(value: Any) -> bytes:
-    """Write what stands for a bool and is none: 0 and 1, of whatever type, are taken."""
+    """Encode a non-bool value of a bool field. 0 and 1 of any integer type are accepted."""
     if isinstance(value, int) and value in (0, 1):
         return BYTES[value]
     # A scalar of numpy: its bool is no int.
@@ -170,7 +170,7 @@ def boolean(value: Any) -> bytes:
 
 
 def octets(value: Any) -> bytes:
-    """Return the bytes of what may stand for bytes."""
+    """Convert a bytes-like value to bytes."""
     if not isinstance(value, (bytes, bytearray, memoryview)):
         raise Broken
     return bytes(value)
@@ -192,7 +192,7 @@ def _seconds_and_nanos(seconds: int, nanos: int) -> bytes:
 
 
 def expect(value: Any, cls: type) -> None:
-    """Refuse a message of another class; one of a subclass is taken."""
+    """Reject a message of another class. Subclasses are accepted."""
     if not isinstance(value, cls):
         raise Broken
 

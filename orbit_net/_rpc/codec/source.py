@@ -1,4 +1,4 @@
-"""Text of a generated function: indented lines, and the constants that they name."""
+"""A builder for the source text of a generated function and the constants that it references."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Source:
-    """Lines under way. A constant is named where it is used and put into the namespace that the text is run in."""
+    """Indented source lines, and the constants for the namespace in which they are executed."""
 
     def __init__(self) -> None:
         self.constants: dict[str, Any] = {}

@@ -27,27 +27,27 @@ _identity: ContextVar[Any] = ContextVar("orbit_net_identity")
 
 
 def current_identity() -> Any:
-    """Return what ``verify`` returned for the call that this task handles.
+    """Return the caller's identity, as :class:`BearerAuthentication`'s ``verify`` returned it for the current call.
 
-    Raises :class:`LocalProtocolError` where nobody was authenticated.
+    Raises :class:`LocalProtocolError` outside an authenticated call.
     """
     try:
         return _identity.get()
     except LookupError:
-        raise LocalProtocolError("no call with a verified token is being handled here") from None
+        raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified") from None
 
 
 @set_module("orbit_net.interceptors")
 class BearerAuthentication:
-    """Serves only calls whose bearer token ``verify`` accepts.
+    """A server interceptor that rejects calls without a valid bearer token.
 
-    ``verify`` is an async function: given the token, it returns the caller's identity, which handlers get from
-    :func:`current_identity`, or something false. Every other call ends with UNAUTHENTICATED and one text, also when
-    ``verify`` fails, which is logged by the type of its error; a :class:`grpclib.GRPCError` that it raises is the
-    status of the call. ``exempt`` are paths (``/package.Service/Method``) that need no token. Whoever has none still
-    learns which methods there are, unless :class:`~orbit_net.server.ServerSettings` hide them.
+    ``verify`` is an async function that takes the token and returns the caller's identity, available from
+    :func:`current_identity`, or a false value. All other calls fail with UNAUTHENTICATED and the same message, also if
+    ``verify`` raises; only the exception's type is logged. A :class:`grpclib.GRPCError` from it becomes the call's
+    status. ``exempt`` lists paths (``/package.Service/Method``) that need no token. An unauthenticated client can still
+    discover which methods exist, unless :class:`~orbit_net.server.ServerSettings` hides them.
 
-    The token is taken out of the metadata that handlers see, and is in no text of ours.
+    The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
 
     def __init__(self, verify: Callable[[str], Awaitable[Any]], *, exempt: Collection[str] = ()) -> None:
@@ -59,7 +59,7 @@ class BearerAuthentication:
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
-        """Verify the token, and go on."""
+        """Verify the call's token, and continue the call."""
         # Taken out for exempt methods too: a handler that logs its metadata must not log a token that was sent anyway.
         token = _take_token(call.metadata)
         if call.method not in self._exempt:
@@ -76,7 +76,7 @@ class BearerAuthentication:
             return await self._verify(token)
         except GRPCError:
             raise
-        except Exception as error:  # noqa: BLE001 - who cannot be verified is not let in, whatever the reason
+        except Exception as error:  # noqa: BLE001 - any failure denies access
             # Not its text or its trace: either may show the token.
             _log.error("the verification of a token for %s failed with %s", method, type(error).__name__)
             return None
@@ -88,7 +88,7 @@ class BearerAuthentication:
 def _take_token(metadata: Metadata) -> str | None:
     """Remove the credentials and return the token; None unless there is exactly one, and well formed."""
     values = metadata.popall("authorization", [])
-    # Of two, something before us may have checked one, and we would believe the other.
+    # With two, a proxy may have checked the other one.
     if len(values) != 1:
         return None
     scheme, _, token = str(values[0]).partition(" ")
@@ -98,5 +98,5 @@ def _take_token(metadata: Metadata) -> str | None:
 
 
 def _refuse() -> NoReturn:
-    # The same for a token that is missing, malformed or refused: what is wrong with it is not told to a stranger.
+    # The same message for a missing, malformed or rejected token, so that it reveals nothing.
     raise GRPCError(Status.UNAUTHENTICATED, "this method needs a valid bearer token")

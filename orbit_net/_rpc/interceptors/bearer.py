@@ -37,12 +37,12 @@ _MISPLACED: Final = frozenset(
 
 @set_module("orbit_net.interceptors")
 class BearerToken:
-    """Sends a token in the ``authorization`` metadata of each call that has none.
+    """A client interceptor that adds a bearer token to each call without ``authorization`` metadata.
 
-    ``token`` is the token, or an async function that returns it, asked for each call: keep what it fetched there. A
-    provider that fails ends the call: with its status if it raises a :class:`grpclib.GRPCError`, else with
-    UNAUTHENTICATED. Over a channel without TLS the call fails with UNAUTHENTICATED, and nothing is sent, unless
-    ``allow_plaintext``. The token is in no text of ours, and no HPACK table keeps it (RFC 7541 §7.1.3).
+    ``token`` is the token, or an async function that returns it. The function is called for each call, so it should
+    cache. If it raises a :class:`grpclib.GRPCError`, the call fails with that status; otherwise with UNAUTHENTICATED.
+    Without TLS, the call fails with UNAUTHENTICATED before anything is sent, unless ``allow_plaintext``. The token
+    never appears in errors or logs, and is never indexed by HPACK (RFC 7541 §7.1.3).
     """
 
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
@@ -54,13 +54,13 @@ class BearerToken:
         self._allow_plaintext = allow_plaintext
 
     async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
-        """Add the token, and go on."""
-        # A call that brings its own credentials acts for somebody else, a user say, and must not be made ours.
+        """Add the token, and continue the call."""
+        # A call with its own credentials acts for another principal, so they are kept.
         if "authorization" not in call.metadata:
-            # RFC 6750 §5.3: whoever reads a bearer token may use it, so none goes over a line that others can read.
-            # This is asked before the provider is: it may itself send credentials for a token that nobody would get.
+            # RFC 6750 §5.3: a bearer token must not be sent in plaintext. Checked before the provider runs, since that
+            # may send credentials itself.
             if not call.secure and not self._allow_plaintext:
-                raise RpcError(Status.UNAUTHENTICATED, "a bearer token is sent over TLS only, and there is none here")
+                raise RpcError(Status.UNAUTHENTICATED, "a bearer token needs TLS, but the channel is plaintext")
             token = self._token if isinstance(self._token, str) else await _ask(self._token)
             call.metadata["authorization"] = f"Bearer {token}"
         await proceed(call)
@@ -82,6 +82,6 @@ async def _ask(provider: Callable[[], Awaitable[str]]) -> str:
         raise RpcError(Status.UNAUTHENTICATED, f"the token provider failed: {type(error).__name__}") from error
     if not isinstance(token, str) or not is_token(token):
         raise RpcError(
-            Status.UNAUTHENTICATED, "the token provider gave something that is no token: a str of visible ASCII"
+            Status.UNAUTHENTICATED, "the token provider returned an invalid token: expected a str of visible ASCII"
         )
     return token

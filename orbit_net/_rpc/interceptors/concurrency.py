@@ -1,4 +1,4 @@
-"""A limit for the calls that a server handles at once; what is above it is refused while that is cheap."""
+"""Load shedding: a server interceptor that limits the number of concurrent calls."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _ALLOWED: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
 
 @set_module("orbit_net.interceptors")
 class ConcurrencyLimit:
-    """Lets at most ``limit`` handlers run at once, lets ``queue`` more calls wait for their turn, and sheds the rest.
+    """A server interceptor that runs at most ``limit`` handlers concurrently, queues ``queue`` calls, and sheds the
+    rest.
 
-    A call that is shed ends at once with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE where clients shall try again
-    elsewhere. Waiting calls are served in the order of their arrival, and stop waiting when their client gives up or
-    their deadline passes. One object may guard several servers, which share the limit then; ``active``, ``waiting`` and
-    ``shed`` (a count since the beginning) are there to be watched.
+    A shed call fails immediately with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE to make clients retry elsewhere.
+    The queue is FIFO; a call leaves it when it is cancelled or its deadline passes. Several servers can share one
+    limit. ``active``, ``waiting`` and the cumulative ``shed`` are for monitoring.
 
-    It belongs behind an authentication: before it, callers that will be refused use up the places of the others.
+    Put it after authentication, or unauthenticated calls use up the limit.
     """
 
     def __init__(self, limit: int, *, queue: int = 0, status: Status = Status.RESOURCE_EXHAUSTED) -> None:
@@ -47,13 +47,13 @@ class ConcurrencyLimit:
 
     @property
     def waiting(self) -> int:
-        """How many calls wait for their turn."""
+        """The number of queued calls."""
         return len(self._queue)
 
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
-        """Run the call when it is its turn, or refuse it."""
+        """Run the call when a slot is free, or shed it."""
         await self._enter()
         try:
             await proceed(call)
@@ -64,7 +64,7 @@ class ConcurrencyLimit:
         if self.active < self.limit:
             self.active += 1
             return
-        # Refused before anything was done for it: a queue that grows under overload only makes all of its calls late.
+        # Shed early: an unbounded queue would make every call late under overload.
         if len(self._queue) >= self.queue:
             self.shed += 1
             raise GRPCError(
@@ -75,17 +75,16 @@ class ConcurrencyLimit:
         try:
             await turn.wait()
         except BaseException:
-            if turn.is_set():  # it had its turn just before it was cancelled
+            if turn.is_set():  # it got a slot just before the cancellation
                 self._leave()
             else:
                 self._queue.remove(turn)
             raise
 
     def _leave(self) -> None:
-        """Hand the place on; invariant: nobody waits while a place is free."""
+        """Release a slot. Invariant: no call is queued while a slot is free."""
         if self._queue:
-            # The place is passed on and never free in between. If it were, a call that arrives before the woken task
-            # runs would take it: the one that has waited longest would wait again, and could do so for ever.
+            # Hand the slot over directly. If it were freed, a new call could take it and starve the queue.
             self._queue.popleft().set()
         else:
             self.active -= 1

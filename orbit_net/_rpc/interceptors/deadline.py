@@ -1,4 +1,4 @@
-"""A deadline for calls that come without one."""
+"""An interceptor that sets a default deadline on calls that have none."""
 
 from __future__ import annotations
 
@@ -20,10 +20,9 @@ AnyCall = TypeVar("AnyCall", bound=Call)
 
 @set_module("orbit_net.interceptors")
 class DefaultDeadline:
-    """Gives each call ``timeout`` (seconds or a timedelta), unless it has a deadline; for channels and for servers.
+    """A client or server interceptor that gives calls without a deadline the ``timeout`` (seconds or a timedelta).
 
-    ``methods`` says otherwise for some paths (``/package.Service/Method``): another time, or None for no deadline,
-    which long-lived streams need. On a server it bounds the handlers of clients that set no deadline.
+    ``methods`` overrides it by path (``/package.Service/Method``); None means no deadline, as long-lived streams need.
     """
 
     def __init__(
@@ -33,8 +32,8 @@ class DefaultDeadline:
         self._methods = {path: _checked(f"methods[{path!r}]", given) for path, given in (methods or {}).items()}
 
     async def __call__(self, call: AnyCall, proceed: Callable[[AnyCall], Awaitable[None]], /) -> None:
-        """Set the deadline before the call goes on."""
-        # A deadline that is there says more than a default: it may be the rest of one that a caller further up has set.
+        """Set the default deadline, and continue the call."""
+        # An existing deadline wins: it may be inherited from an upstream caller.
         if call.deadline is None:
             timeout = self._methods.get(call.method, self._timeout)
             if timeout is not None:

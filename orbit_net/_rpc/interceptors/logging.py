@@ -1,4 +1,4 @@
-"""One line in the log for each call."""
+"""An interceptor that logs the method, status and duration of each call."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class CallLogging:
         self._failure_level = failure_level
 
     async def __call__(self, call: AnyCall, proceed: Callable[[AnyCall], Awaitable[None]], /) -> None:
-        """Note the beginning, and leave the line to the end."""
+        """Start timing the call, and log it when it ends."""
         begun = anyio.current_time()
-        method = printable(call.method)  # a client's words, and the logger may be anybody's
+        method = printable(call.method)  # untrusted text
 
         def log(status: Status, text: str | None) -> None:
             took = 1_000 * (anyio.current_time() - begun)

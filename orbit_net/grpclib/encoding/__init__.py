@@ -1,4 +1,4 @@
-"""How messages become bytes, in grpclib's terms."""
+"""The API of ``grpclib.encoding``: message codecs."""
 
 from orbit_net.grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
 from orbit_net.grpclib.encoding.proto import ProtoCodec, ProtoStatusDetailsCodec

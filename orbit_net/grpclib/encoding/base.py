@@ -1,4 +1,4 @@
-"""What a codec of one's own is derived from: grpclib's own."""
+"""Re-exports grpclib's base classes for custom codecs."""
 
 from grpclib.encoding.base import GRPC_CONTENT_TYPE, CodecBase, StatusDetailsCodecBase
 

@@ -1,4 +1,4 @@
-"""The codecs for the messages of google.protobuf: grpclib's own."""
+"""Re-exports grpclib's codecs for google.protobuf messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["ProtoCodec", "ProtoStatusDetailsCodec", "status_details_codec"]
 
 
 def status_details_codec(codec: Any, chosen: Any) -> Any:
-    """Return the codec of status details: who has chosen none has grpclib's, where googleapis is installed."""
+    """Return the status details codec. As in grpclib, the default is its proto codec if googleapis is installed."""
     if chosen is None and codec is None and _has_googleapis():
         return ProtoStatusDetailsCodec()
     return chosen

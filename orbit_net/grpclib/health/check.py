@@ -1,4 +1,4 @@
-"""``grpclib.health.check``: whether something that a service needs is there."""
+"""The API of ``grpclib.health.check``: health checks of a service's dependencies."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _log: Final = logging.getLogger("orbit_net.grpclib")
 
 
 class CheckBase(ABC):
-    """One check: True for healthy, False for not, None while that is unknown."""
+    """The base class of health checks. The result is True (healthy), False (unhealthy) or None (unknown)."""
 
     def __init__(self, loop: Any = None) -> None:
         if loop is not None:
@@ -34,15 +34,15 @@ class CheckBase(ABC):
         self._observers: list[Callable[[], None]] = []
 
     def __status__(self) -> bool | None:
-        """Return what was found last."""
+        """Return the last result."""
         return self._value
 
     @abstractmethod
     async def __check__(self) -> bool | None:
-        """Find out, if it is time to, and return it."""
+        """Run the check if it is due, and return the result."""
 
     async def poll(self) -> None:
-        """Find out whenever it is time to, for somebody who watches; until cancelled, or until it has no times."""
+        """Keep the result up to date for a watcher: run a periodic check until cancelled, any other check once."""
         await self.__check__()
 
     def observe(self, observer: Callable[[], None]) -> None:
@@ -50,7 +50,7 @@ class CheckBase(ABC):
         self._observers.append(observer)
 
     def _settle(self, value: bool | None) -> bool:
-        """Take a value; whether it is another one."""
+        """Store a result, and return whether it changed."""
         changed = value is not self._value
         self._value = value
         if changed:
@@ -60,24 +60,24 @@ class CheckBase(ABC):
 
 
 class ServiceStatus(CheckBase):
-    """What the program itself knows, and says by :meth:`set`."""
+    """A health status that the application sets with :meth:`set`."""
 
     def __init__(self, *, loop: Any = None) -> None:
         super().__init__(loop)
 
     def set(self, value: bool | None) -> None:
-        """Say whether it is healthy; None for not known."""
+        """Set the status: True (healthy), False (unhealthy) or None (unknown)."""
         self._settle(value)
 
     async def __check__(self) -> bool | None:
-        """Return it."""
+        """Return the status."""
         return self._value
 
 
 class ServiceCheck(CheckBase):
-    """Awaits ``func()`` when its last result is older than ``check_ttl`` seconds, for ``check_timeout`` at most.
+    """A health check that awaits ``func()``, with the timeout ``check_timeout``, at most every ``check_ttl`` seconds.
 
-    It returns True, False or None; what it raises is logged, and means False. Several who ask at a time share one call.
+    ``func`` returns True, False or None. An exception is logged and counts as False. Concurrent requests share one run.
 
     Example::
 
@@ -118,7 +118,9 @@ class ServiceCheck(CheckBase):
                 self._checking = False
                 self._checked.set()
             if self._settle(value):
-                _log.log(logging.INFO if value else logging.WARNING, "the health check %r says %r", self._func, value)
+                _log.log(
+                    logging.INFO if value else logging.WARNING, "the health check %r returned %r", self._func, value
+                )
         return self._value
 
     async def _ask(self) -> bool | None:
@@ -127,14 +129,14 @@ class ServiceCheck(CheckBase):
                 value: Any = await self._func()
             if value is not None and not isinstance(value, bool):
                 raise TypeError(f"a health check returns True, False or None, not {shown(value)}")
-        except BaseException as error:  # noqa: BLE001 - a user's code: whatever it raises, the service is not well
+        except BaseException as error:  # noqa: BLE001 - any error of the user's check means unhealthy
             reraise_fatal(error)
             _log.exception("the health check %r failed", self._func)
             return False
         return value
 
     async def poll(self) -> None:
-        """Do so."""
+        """Run the check whenever its result expires, until cancelled."""
         while True:
             await self.__check__()
             await anyio.sleep_until(self._due)

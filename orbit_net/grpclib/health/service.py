@@ -1,4 +1,4 @@
-"""``grpclib.health.service``: tells clients how the checks of each service stand."""
+"""The API of ``grpclib.health.service``: a gRPC health service driven by per-service checks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["OVERALL", "Health"]
 
 
 class _Overall:
-    """Stands for the whole server among services."""
+    """The key for the whole server in the mapping of services to checks."""
 
     def __mapping__(self) -> Mapping[str, None]:
         return {f"/{health.OVERALL}/": None}
@@ -30,7 +30,7 @@ class _Overall:
 
 
 OVERALL: Final = _Overall()
-"""The health of the whole server: all checks, unless :class:`Health` is told which."""
+"""The key for the health of the whole server, which by default depends on all checks."""
 
 
 class Health(GrpcHealthService):
@@ -60,7 +60,7 @@ class Health(GrpcHealthService):
             self._known.set(name, _status_of(checks))
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Answer with the status now, when the checks that are due have been made."""
+        """Run the service's due checks, and return its status."""
         for check in self._checks.get(request.service, ()):
             await check.__check__()
         return await super().check(request)

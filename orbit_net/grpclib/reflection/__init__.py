@@ -1,4 +1,4 @@
-"""Server reflection, in grpclib's terms."""
+"""The API of ``grpclib.reflection``: gRPC server reflection."""
 
 from orbit_net.grpclib.reflection.service import ServerReflection
 

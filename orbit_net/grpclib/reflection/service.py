@@ -1,4 +1,4 @@
-"""``grpclib.reflection.service``: tells tools which services there are."""
+"""The API of ``grpclib.reflection.service``: gRPC server reflection."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ __all__ = ["ServerReflection"]
 
 
 class ServerReflection(Reflection):
-    """The service ``grpc.reflection.v1.ServerReflection``, and by its older name too."""
+    """The gRPC server reflection service (``v1`` and ``v1alpha``) with grpclib's interface."""
 
     @classmethod
     def extend(cls, services: Collection[Any], *, pool: Any = None) -> list[Any | Self]:
-        """Return ``services`` and, behind them, the one that tells of them.
+        """Return ``services`` plus a reflection service that describes them.
 
-        ``pool`` is the descriptor pool of google.protobuf that knows them, where it is not that of their messages.
+        ``pool`` is the google.protobuf descriptor pool to use, if it is not that of their messages.
         """
         names = [name for service in services for name in service_names(service)]
         return [*services, cls(services, files=() if pool is None else files_of_pool(pool, names))]

@@ -183,7 +183,7 @@ async def rolling_restart(processes, clients, channel):
             callers.start_soon(call, number)
         for name in processes.targets:
             await processes.restart(name)
-        assert all("leaves: calls done" in processes.log(name) for name in processes.targets)
+        assert all("step 'calls' finished" in processes.log(name) for name in processes.targets)
         # A leader that hears nobody steps down, and the next may be one that has had its turn: then none has left.
         for _ in range(2):
             if not processes.has_handed_over():

@@ -55,9 +55,9 @@ def test_map_keys_and_values(np):
 def test_values_that_do_not_fit_are_named(np):
     for message, text in [
         (Lists(an_int32=np.array([1, 2**40])), r"Lists\.an_int32\[1\]: 1099511627776 is out of range"),
-        (Lists(an_int32=np.array([0.5])), r"Lists\.an_int32\[0\]: an int32 is due"),
-        (Lists(a_float=np.zeros((2, 2))), r"Lists\.a_float\[0\]: a float is due"),
-        (Scalars(an_int32=np.array([1, 2])), r"Scalars\.an_int32: an int32 is due"),
+        (Lists(an_int32=np.array([0.5])), r"Lists\.an_int32\[0\]: expected an int32"),
+        (Lists(a_float=np.zeros((2, 2))), r"Lists\.a_float\[0\]: expected a float"),
+        (Scalars(an_int32=np.array([1, 2])), r"Scalars\.an_int32: expected an int32"),
     ]:
         with pytest.raises(EncodeError, match=text):
             Codec().encode(message, type(message))

@@ -122,7 +122,7 @@ async def test_plain_text_is_refused():
 
     for token in (TOKEN, provide):
         async with in_memory(interceptors=[BearerToken(token)]) as (_, channel, stub):
-            with pytest.raises(RpcError, match="over TLS only") as caught:
+            with pytest.raises(RpcError, match="needs TLS") as caught:
                 await stub.unary(b"")
             assert caught.value.status is Status.UNAUTHENTICATED
             assert TOKEN not in str(caught.value)
@@ -190,7 +190,7 @@ async def test_exempt_methods():
 
     class Open(Echo):
         async def unary(self, request):
-            with pytest.raises(LocalProtocolError, match="no call with a verified token"):
+            with pytest.raises(LocalProtocolError, match="current_identity"):
                 current_identity()
             return repr(sorted(current_call().metadata)).encode()
 

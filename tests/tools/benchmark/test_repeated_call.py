@@ -76,7 +76,7 @@ async def test_all_four_kinds(cardinality):
 async def test_a_stream_may_have_no_message():
     """A unary call may not."""
     assert (await called(Cardinality.STREAM_UNARY, [])).calls == [[]]
-    with pytest.raises(ConfigurationError, match=r"/test\.Echo/Unary takes one message"):
+    with pytest.raises(ConfigurationError, match=r"/test\.Echo/Unary needs one request"):
         await called(Cardinality.UNARY_UNARY, [])
 
 

@@ -185,7 +185,7 @@ def test_descriptors_from_files(call, protoset):
         ("GetBook", ["-H", "x"], "the header 'x' has no colon"),
         ("GetBook", ["-H", "x-bin: ?"], "'?' is not base64"),
         ("GetBook", ["--format", "text", "-d", "titel: 1"], 'no field named "titel"'),
-        ("AddBooks", ["-d", '{"extras": [{"@type": "a/b.C"}]}'], "there is no b.C"),
+        ("AddBooks", ["-d", '{"extras": [{"@type": "a/b.C"}]}'], "there is no symbol b.C"),
     ],
 )
 def test_a_mistake(method, options, text, call):
@@ -222,7 +222,8 @@ def test_descriptors_of_another_server(call, tmp_path):
 def test_an_unknown_service(call):
     """The nearest is named."""
     assert (
-        call("library.v1.Libary/GetBook")[2] == f"orbit-net: there is no library.v1.Libary; did you mean {LIBRARY}?\n"
+        call("library.v1.Libary/GetBook")[2]
+        == f"orbit-net: there is no symbol library.v1.Libary; did you mean {LIBRARY}?\n"
     )
 
 

@@ -145,7 +145,7 @@ def test_what_makes_no_sense(arguments, text, capsys):
 def test_an_unknown_name(foreign, capsys):
     """The nearest is named."""
     text = printed_by(capsys, "describe", "--plaintext", foreign, "library.v1.Nope", status=1)
-    assert text == "orbit-net: there is no library.v1.Nope; did you mean library.v1.Note?\n"
+    assert text == "orbit-net: there is no symbol library.v1.Nope; did you mean library.v1.Note?\n"
     assert "is a message, not a service" in printed_by(
         capsys, "list", "--plaintext", foreign, "library.v1.Note", status=1
     )

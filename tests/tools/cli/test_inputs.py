@@ -111,7 +111,9 @@ def test_bench_draws_in_any_encoding(encoding, options, monkeypatch):
 def test_each_symbol_of_the_commands_has_an_ascii_stand_in(monkeypatch):
     output = redirect(monkeypatch, "ascii")
     tolerate_any_output()
-    sources = "".join(path.read_text("utf-8") for path in Path(orbit_net.cli.__file__).parent.rglob("*.py"))
+    sources = "".join(
+        path.read_text("utf-8") for path in (Path(orbit_net.cli.__file__).parent / "_tools" / "cli").rglob("*.py")
+    )
     print(*re.findall(r"[^\0-\x7f]", sources), "文")
     assert re.findall(rb"\\\w+", output.getvalue()) == [rb"\u6587"]
 

@@ -124,7 +124,7 @@ def test_any_member_will_do(cluster, orbit_net, tmp_path):
         assert (status, errors) == (0, "")
         assert printed.endswith(f" to {names[name]}\n")
     status, _, errors = orbit_net("move-leader", first, "m9")
-    assert (status, "there is no member 'm9', but m" in errors) == (1, True)
+    assert (status, "there is no member 'm9'; the members are m" in errors) == (1, True)
     status, printed, _ = orbit_net("kv", "put", f"127.0.0.1:1,{first}", "a", "1", "--json")
     assert (status, json.loads(printed)["header"]["revision"]) == (0, 2)
     saved = tmp_path / "saved"
@@ -176,11 +176,11 @@ def test_a_watch_prints_what_happens(cluster, orbit_net):
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("size(a) = 1", "the condition"),
+        ("size(a) = 1", "condition"),
         ("version(a) = x", "needs a number"),
-        ("\nput a", "the operation"),
+        ("\nput a", "invalid operation"),
         ('\nput a "b', "No closing quotation"),
-        ("\n\nput a b --prefix", "the operation"),
+        ("\n\nput a b --prefix", "invalid operation"),
     ],
 )
 def test_a_transaction_that_makes_no_sense(text, reason):

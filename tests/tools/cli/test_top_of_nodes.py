@@ -52,7 +52,7 @@ async def test_a_leader_is_lost():
         with Terminal("top", "--plaintext", peers["b"], "--interval", "0.2") as terminal:
             await terminal.shows("3 nodes  ·", " in term", "a      serving", "b      serving", "c      serving")
             await terminal.shows("Account       9")
-            leader = re.search(r"·  (\w) leads", terminal.screen)[1]
+            leader = re.search(r"·  leader (\w) in", terminal.screen)[1]
             await nodes[leader].aclose()
             await terminal.shows(f"{leader}      no answer", "1 not responding", "TROUBLE")
             others = "".join(sorted(set(peers) - {leader}))

@@ -1,4 +1,4 @@
-"""From channels, servers and connections to the messages of channelz."""
+"""Converts channels, servers and connections to channelz protobuf messages."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _MOST: Final = 2**32 - 1
 
 
 def channel_message(entry: ChannelEntry, channel: Channel) -> v1.Channel:
-    """Return what is known of a channel."""
+    """Return the channelz message of a channel."""
     tally = entry.tally
     return v1.Channel(
         ref=v1.ChannelRef(channel_id=entry.id, name=channel.target),
@@ -51,7 +51,7 @@ def channel_message(entry: ChannelEntry, channel: Channel) -> v1.Channel:
 
 
 def subchannel_message(entry: SubchannelEntry, subchannel: Subchannel) -> v1.Subchannel:
-    """Return what is known of a subchannel; its calls are the attempts that reached a connection."""
+    """Return the channelz message of a subchannel. Its calls are the attempts that reached a connection."""
     connections = entry.sockets.of(subchannel.connections)
     counters, active = _sum(subchannel.counters, (connection for _, connection in connections))
     return v1.Subchannel(
@@ -71,7 +71,7 @@ def subchannel_message(entry: SubchannelEntry, subchannel: Subchannel) -> v1.Sub
 
 
 def server_message(entry: ServerEntry, server: Server) -> v1.Server:
-    """Return what is known of a server."""
+    """Return the channelz message of a server."""
     counters, active = _sum(server.counters, server.connections)
     return v1.Server(
         ref=v1.ServerRef(server_id=entry.id, name=", ".join(server.addresses)),
@@ -87,7 +87,7 @@ def server_message(entry: ServerEntry, server: Server) -> v1.Server:
 
 
 def socket_message(id_: int, connection: Connection) -> v1.Socket:
-    """Return what is known of a connection."""
+    """Return the channelz message of a connection."""
     attributes = connection.attributes
     return v1.Socket(
         ref=socket_ref(id_, connection),
@@ -99,7 +99,7 @@ def socket_message(id_: int, connection: Connection) -> v1.Socket:
 
 
 def listening_message(id_: int, target: str) -> v1.Socket:
-    """Return what is known of where a server listens."""
+    """Return the channelz message of a listening socket."""
     local: Any = target
     try:
         match parse_address(target):
@@ -144,7 +144,7 @@ def _socket_data(connection: Connection) -> v1.SocketData:
 
 
 def _sum(ended: Counters | None, connections: Iterable[Connection]) -> tuple[Counters, int]:
-    """Return what was carried in all, and how many calls are open."""
+    """Return the summed counters of closed and open connections, and the number of open calls."""
     counters, active = Counters(), 0
     if ended is not None:
         counters.add(ended)

@@ -1,4 +1,4 @@
-"""What a registry keeps of a channel, a subchannel or a server: its id, its trace, and nothing that keeps it alive."""
+"""The channelz registry's records of channels, subchannels and servers: IDs, traces and weak references."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Sockets:
-    """Ids for connections that come and go: each has one, and none is used again."""
+    """Assigns each connection a socket ID that is never reused."""
 
     def __init__(self, ids: Iterator[int]) -> None:
         self._ids = ids
@@ -65,9 +65,9 @@ class ServerEntry:
 
 
 class SubchannelEntry:
-    """A subchannel: ``id``, what happened to it, the ids of its sockets; ``channels`` are the traces of its channels.
+    """A subchannel's ID, trace and socket IDs. ``channels`` are the traces of the channels that use it.
 
-    It belongs to the subchannel, which tells it of its states.
+    The subchannel owns the entry and notifies it of state changes.
     """
 
     def __init__(self, subchannel: Subchannel, ids: Iterator[int], trace: Trace) -> None:
@@ -89,9 +89,9 @@ class SubchannelEntry:
 
 
 class ChannelEntry:
-    """A channel: ``id``, what happened to it, how many calls it made, and its subchannels.
+    """A channel's ID, trace, call counters and subchannels.
 
-    ``find`` gives the entry of a subchannel, which several channels may share.
+    ``find`` returns the entry of a subchannel, which several channels may share.
     """
 
     def __init__(self, channel: Channel, id_: int, trace: Trace, find: Callable[[Subchannel], SubchannelEntry]) -> None:
@@ -116,20 +116,19 @@ class ChannelEntry:
             ((self._find(subchannel), subchannel) for subchannel in _subchannels_of(channel)),
             key=lambda pair: pair[0].id,
         )
-        # Compared when somebody asks, and not told of each change: a channel
-        # that nobody looks at pays nothing for this.
+        # Compared on each query instead of tracking every change, so an unobserved channel pays nothing.
         gone, self._known = self._known, {entry.id: entry for entry, _ in found}
         for entry, _ in found:
             if gone.pop(entry.id, None) is None:
                 entry.channels.append(self.trace)
-                self.trace.add(f"subchannel to {entry.name}", child=(entry.id, entry.name))
+                self.trace.add(f"added subchannel to {entry.name}", child=(entry.id, entry.name))
         for entry in gone.values():
             entry.channels.remove(self.trace)
-            self.trace.add(f"no more subchannel to {entry.name}", child=(entry.id, entry.name))
+            self.trace.add(f"removed subchannel to {entry.name}", child=(entry.id, entry.name))
         return found
 
     def leave(self) -> None:
-        """Note nothing more of the subchannels."""
+        """Stop tracing the subchannels."""
         for entry in self._known.values():
             entry.channels.remove(self.trace)
         self._known = {}

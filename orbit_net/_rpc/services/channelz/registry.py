@@ -1,7 +1,6 @@
-"""Who is asked: channels and servers, by hand and held weakly.
+"""The registry of the channels and servers that channelz reports.
 
-The registry is filled by hand, and not by every channel and server on its own: what it tells (addresses, certificates,
-numbers) is for operators, and a process may have channels that are nobody's business.
+Registration is explicit, because the reports contain addresses and certificates, and some channels should stay private.
 """
 
 from __future__ import annotations
@@ -31,11 +30,10 @@ Owner = TypeVar("Owner", Channel, ConnectionPool, Server)
 
 @set_module("orbit_net.channelz")
 class ChannelzRegistry:
-    """The channels and servers that a :class:`Channelz` service tells of.
+    """The channels and servers that a :class:`Channelz` service reports. They are held by weak reference.
 
-    They are held weakly: one that nobody uses any more is gone from here too. ``trace`` is how many events are kept of
-    each channel and of each subchannel; ``clock`` gives seconds since the epoch. The calls of a channel are counted
-    from the moment that it is added, all else always.
+    ``trace`` is the number of events kept per channel and subchannel. ``clock`` returns seconds since the epoch. A
+    channel's calls are counted from its registration; all other counters from the start.
     """
 
     def __init__(self, *, trace: int = 32, clock: Callable[[], float] = time) -> None:
@@ -50,9 +48,9 @@ class ChannelzRegistry:
         self._subchannels: WeakKeyDictionary[Subchannel, SubchannelEntry] = WeakKeyDictionary()
 
     def add(self, owner: Owner) -> Owner:
-        """Tell of a channel or server from now on; returns it. Adding it again changes nothing.
+        """Register a channel, pool or server, and return it. Registering it again has no effect.
 
-        Of a pool, the channels that it has are told whenever somebody asks, with all their calls.
+        For a pool, its current channels are reported, with all their calls.
         """
         if not isinstance(owner, Channel | ConnectionPool | Server):
             raise ConfigurationError(f"{owner!r} is neither a Channel, a ConnectionPool nor a Server")
@@ -67,7 +65,7 @@ class ChannelzRegistry:
     def _add_channel(self, channel: Channel) -> None:
         entry = ChannelEntry(channel, next(self._ids), self._new_trace(), self._entry_of)
         self._channels[entry.id] = entry
-        # Not at exit: nobody asks any more, and what the callback needs may be gone by then.
+        # Not at exit, when the callback's dependencies may be gone.
         finalize(channel, self._forget, entry.id).atexit = False
 
     def _add_server(self, server: Server) -> None:
@@ -76,7 +74,7 @@ class ChannelzRegistry:
         finalize(server, self._servers.pop, entry.id, None).atexit = False
 
     def _forget(self, channel_id: int) -> None:
-        """A channel is gone; its subchannels may live on in others."""
+        """Drop a garbage-collected channel. Other channels may still use its subchannels."""
         self._channels.pop(channel_id).leave()
 
     def _new_trace(self) -> Trace:
@@ -90,9 +88,8 @@ class ChannelzRegistry:
 
     @property
     def channels(self) -> list[ChannelEntry]:
-        """The channels that are still there, by ascending ids."""
-        # Looked for at each question: a pool makes and drops channels as it goes. The list is one of its own because
-        # adding a channel changes the set.
+        """The entries of the live channels, sorted by ID."""
+        # A pool's channels change, so they are collected on each query. Iterate over a copy: add() changes the set.
         for pool in [one for one in self._added if isinstance(one, ConnectionPool)]:
             for channel in pool.channels:
                 self.add(channel)
@@ -100,12 +97,12 @@ class ChannelzRegistry:
 
     @property
     def servers(self) -> list[ServerEntry]:
-        """The servers that are still there, by ascending ids."""
+        """The entries of the live servers, sorted by ID."""
         return list(self._servers.values())
 
     @property
     def subchannels(self) -> list[tuple[SubchannelEntry, Subchannel]]:
-        """Those of all channels, each once."""
+        """The subchannels of all channels, without duplicates."""
         return list({pair[0].id: pair for channel in self.channels for pair in channel.subchannels}.values())
 
     @property

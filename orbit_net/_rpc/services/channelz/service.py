@@ -1,4 +1,4 @@
-"""``grpc.channelz.v1.Channelz`` over a registry."""
+"""The gRPC channelz service (``grpc.channelz.v1.Channelz``), backed by a registry."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 _PAGE: Final = 100
-"""How much one answer holds at most: enough to look at, and far below the limit of a message."""
+"""The maximum number of items in one response."""
 
 
 @set_module("orbit_net.channelz")
 class Channelz(ChannelzBase):
-    """Tells operators and their tools (``grpcdebug``) what the channels and servers of ``registry`` are doing.
+    """The gRPC channelz service, which reports the channels and servers in ``registry`` to tools such as grpcdebug.
 
-    It tells addresses and certificates: serve it where only operators come. What is not there is NOT_FOUND.
+    It exposes addresses and certificates, so serve it only to operators. Unknown IDs fail with NOT_FOUND.
 
     Example::
 
@@ -49,7 +49,7 @@ class Channelz(ChannelzBase):
         self._registry = registry
 
     async def get_top_channels(self, request: v1.GetTopChannelsRequest) -> v1.GetTopChannelsResponse:
-        """Answer with the channels from an id on."""
+        """Return a page of channels, starting at an ID."""
         channels = [(entry.id, entry) for entry in self._registry.channels]
         found, end = _page(channels, request.start_channel_id, request.max_results)
         # Held weakly: it may have gone between the list and this line.
@@ -57,7 +57,7 @@ class Channelz(ChannelzBase):
         return v1.GetTopChannelsResponse(channel=messages, end=end)
 
     async def get_servers(self, request: v1.GetServersRequest) -> v1.GetServersResponse:
-        """Answer with the servers from an id on."""
+        """Return a page of servers, starting at an ID."""
         servers = [(entry.id, entry) for entry in self._registry.servers]
         found, end = _page(servers, request.start_server_id, request.max_results)
         alive = [(entry, entry.server()) for _, entry in found]
@@ -65,7 +65,7 @@ class Channelz(ChannelzBase):
         return v1.GetServersResponse(server=messages, end=end)
 
     async def get_server(self, request: v1.GetServerRequest) -> v1.GetServerResponse:
-        """Answer with one server."""
+        """Return one server by ID."""
         entry = self._server(request.server_id)
         server = entry.server()
         if server is None:
@@ -73,13 +73,13 @@ class Channelz(ChannelzBase):
         return v1.GetServerResponse(server=server_message(entry, server))
 
     async def get_server_sockets(self, request: v1.GetServerSocketsRequest) -> v1.GetServerSocketsResponse:
-        """Answer with the connections of a server from an id on."""
+        """Return a page of a server's connections, starting at an ID."""
         sockets = self._server(request.server_id).sockets
         found, end = _page(sockets, request.start_socket_id, request.max_results)
         return v1.GetServerSocketsResponse(socket_ref=[socket_ref(*pair) for pair in found], end=end)
 
     async def get_channel(self, request: v1.GetChannelRequest) -> v1.GetChannelResponse:
-        """Answer with one channel."""
+        """Return one channel by ID."""
         for entry in self._registry.channels:
             message = _channel(entry) if entry.id == request.channel_id else None
             if message is not None:
@@ -87,14 +87,14 @@ class Channelz(ChannelzBase):
         raise _missing("channel", request.channel_id)
 
     async def get_subchannel(self, request: v1.GetSubchannelRequest) -> v1.GetSubchannelResponse:
-        """Answer with one subchannel."""
+        """Return one subchannel by ID."""
         for entry, subchannel in self._registry.subchannels:
             if entry.id == request.subchannel_id:
                 return v1.GetSubchannelResponse(subchannel=subchannel_message(entry, subchannel))
         raise _missing("subchannel", request.subchannel_id)
 
     async def get_socket(self, request: v1.GetSocketRequest) -> v1.GetSocketResponse:
-        """Answer with one connection, or with where a server listens."""
+        """Return one connection or listening socket by ID."""
         for id_, socket in self._registry.sockets:
             if id_ == request.socket_id:
                 describe = listening_message(id_, socket) if isinstance(socket, str) else socket_message(id_, socket)
@@ -114,7 +114,7 @@ def _channel(entry: ChannelEntry) -> v1.Channel | None:
 
 
 def _page(items: Sequence[tuple[int, Item]], start: int, most: int) -> tuple[Sequence[tuple[int, Item]], bool]:
-    """Return what one answer holds of ``items``, which are in the order of their ids, and whether that is the end."""
+    """Return one page of ``items``, which are sorted by ID, and whether it is the last."""
     if start < 0 or most < 0:
         raise GRPCError(Status.INVALID_ARGUMENT, f"start id {start} and max_results {most} must not be negative")
     wanted = [pair for pair in items if pair[0] >= start]

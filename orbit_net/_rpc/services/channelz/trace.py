@@ -1,4 +1,4 @@
-"""The last things that happened to one channel or subchannel."""
+"""A channelz trace: a ring buffer of the latest events of one channel or subchannel."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Severity(IntEnum):
-    """How bad it was; the numbers are those of channelz."""
+    """The severity of a trace event, with channelz's numbers."""
 
     INFO = 1
     WARNING = 2
@@ -30,7 +30,7 @@ class TraceEvent:
 
 
 class Trace:
-    """At most ``size`` events, the oldest of which make room; ``count`` counts the forgotten ones too."""
+    """A ring buffer of ``size`` events. ``count`` includes the evicted ones."""
 
     def __init__(self, size: int, clock: Callable[[], float]) -> None:
         self.created = clock()
@@ -39,14 +39,14 @@ class Trace:
         self._events: deque[TraceEvent] = deque(maxlen=size)
 
     def add(self, text: str, severity: Severity = Severity.INFO, *, child: tuple[int, str] | None = None) -> None:
-        """Note an event of this moment."""
-        # gRFC A3: num_events_logged counts those that made room as well, so that a reader sees how much is missing.
+        """Append an event with the current time."""
+        # gRFC A3: num_events_logged includes evicted events, so that a reader sees how many are missing.
         self.count += 1
         self._events.append(TraceEvent(self._clock(), text, severity, child))
 
     @property
     def events(self) -> Iterable[TraceEvent]:
-        """What is remembered, the oldest first."""
+        """The retained events, the oldest first."""
         return tuple(self._events)
 
     def __repr__(self) -> str:

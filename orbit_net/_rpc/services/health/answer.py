@@ -1,4 +1,4 @@
-"""What a server tells of a registry: the same in both protocols, and NOT_SERVING as the last word when it drains."""
+"""Health lookups shared by the gRPC and Orbit health services. A draining server reports NOT_SERVING."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def one_status(registry: HealthRegistry, service: str) -> ServingStatus:
 
 
 def all_statuses(registry: HealthRegistry) -> Mapping[str, ServingStatus]:
-    """Return those of all services."""
+    """Return the status of every service."""
     statuses = registry.statuses
     return dict.fromkeys(statuses, ServingStatus.NOT_SERVING) if current_call().draining else statuses
 

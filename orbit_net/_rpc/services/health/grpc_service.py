@@ -1,4 +1,4 @@
-"""``grpc.health.v1.Health`` over a registry."""
+"""The standard gRPC health service (``grpc.health.v1.Health``), backed by a health registry."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ _MAX_LISTED: Final = 100
 
 @set_module("orbit_net.health")
 class GrpcHealthService(HealthBase):
-    """What load balancers and ``grpc_health_probe`` ask.
+    """The standard gRPC health service, used by load balancers and ``grpc_health_probe``.
 
-    ``Check`` of a service that is not registered gives NOT_FOUND; ``Watch`` says SERVICE_UNKNOWN and stays open. When
-    its server drains, every service is NOT_SERVING, and watches end with that.
+    For an unregistered service, ``Check`` fails with NOT_FOUND, and ``Watch`` sends SERVICE_UNKNOWN and stays open.
+    When the server drains, every service becomes NOT_SERVING, and watches end after that update.
     """
 
     def __init__(self, registry: HealthRegistry) -> None:
         self._registry = registry
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Answer with the status now."""
+        """Return the current status of a service."""
         return _response(one_status(self._registry, request.service))
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
@@ -50,10 +50,10 @@ class GrpcHealthService(HealthBase):
                 yield _response(status)
 
     async def list(self, request: HealthListRequest) -> HealthListResponse:
-        """Answer with all services."""
+        """Return the status of all services."""
         statuses = all_statuses(self._registry)
         if len(statuses) > _MAX_LISTED:
-            text = f"{len(statuses)} services are registered, and a list holds {_MAX_LISTED}"
+            text = f"cannot list {len(statuses)} services: the limit is {_MAX_LISTED}"
             raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
         return HealthListResponse(statuses={name: _response(status) for name, status in statuses.items()})
 

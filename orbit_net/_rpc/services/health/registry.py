@@ -1,4 +1,4 @@
-"""Which services are healthy, and who wants to know."""
+"""The registry of per-service health statuses, with change notification for watchers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 OVERALL: Final = ""
-"""The name under which the health of the whole server is asked for (gRPC *health-checking*)."""
+"""The service name that stands for the whole server in gRPC health checks."""
 
 
 @set_module("orbit_net.health")
@@ -28,9 +28,9 @@ class ServingStatus(IntEnum):
 
 @set_module("orbit_net.health")
 class HealthRegistry:
-    """The status of each service by its name; the whole server is :data:`OVERALL`, SERVING from the start.
+    """The health status of each service, by name. The whole server is :data:`OVERALL`, initially SERVING.
 
-    A watcher gets the latest status, never a backlog: a slow one misses what was over before it looked.
+    A watcher receives only the latest status, so a slow one skips intermediate changes.
     """
 
     def __init__(self) -> None:
@@ -49,13 +49,13 @@ class HealthRegistry:
 
     def set(self, service: str, status: ServingStatus) -> None:
         """Set a status and wake the watchers; ignored after :meth:`shut_down`."""
-        # gRPC *health-checking*: after a shutdown nothing is well again. A task that still runs may not know of it.
+        # gRPC health checking: no service recovers after a shutdown, even if a late task sets it.
         if not self._shut_down and self._statuses.get(service) is not status:
             self._statuses[service] = ServingStatus(status)
             self._changed.set()
 
     def remove(self, service: str) -> None:
-        """Forget a service: it is unknown from now on."""
+        """Unregister a service."""
         if not self._shut_down and self._statuses.pop(service, None) is not None:
             self._changed.set()
 
@@ -66,16 +66,16 @@ class HealthRegistry:
         self._changed.set()
 
     def wake(self) -> None:
-        """Have watchers look again at whether they are to go on."""
+        """Make the watchers re-evaluate their ``until`` condition."""
         self._changed.set()
 
     async def watch(
         self, service: str, *, until: Callable[[], bool] = lambda: False
     ) -> AsyncGenerator[ServingStatus, None]:
-        """Yield the status now, and again after each change; SERVICE_UNKNOWN while the service is not set.
+        """Yield a service's status now and after each change; SERVICE_UNKNOWN while it is not registered.
 
-        It goes on for ever, or until ``until()`` is true, which :meth:`wake` has it look at: then NOT_SERVING is the
-        last. Who leaves before closes it, by :func:`contextlib.aclosing`.
+        Once ``until()`` is true, which is checked after each change and :meth:`wake`, it yields NOT_SERVING and ends.
+        To stop earlier, close the generator with :func:`contextlib.aclosing`.
         """
         last: ServingStatus | None = None
         while True:

@@ -1,4 +1,4 @@
-"""What a server says of itself as a whole."""
+"""Server-wide ORCA load metrics: call rate, error rate and CPU utilisation."""
 
 from __future__ import annotations
 
@@ -18,18 +18,17 @@ if TYPE_CHECKING:
 
 
 _SAMPLE = 1.0
-"""Seconds over which the use of the processor is measured at least."""
+"""The minimum seconds over which CPU utilisation is measured."""
 _REUSED = 0.1
-"""Seconds for which a report that was made is told again."""
+"""Seconds for which an encoded report is cached."""
 
 
 @set_module("orbit_net.load")
 class LoadMetrics:
-    """Values that are set, and those that are measured: calls and errors a second, and the use of the processor.
+    """A server's ORCA load metrics: measured calls and errors per second and CPU use, plus values that you set.
 
-    An event loop has one thread, so what it runs out of first is one processor: the part of that which the process uses
-    is its ``application_utilization``, unless it is set. ``clock`` and ``cpu`` give the time, and how long the process
-    has computed, in seconds.
+    An event loop runs on one thread, so ``application_utilization`` defaults to the process's share of one core.
+    ``clock`` returns the time and ``cpu`` the process's CPU time, both in seconds.
     """
 
     def __init__(
@@ -46,11 +45,11 @@ class LoadMetrics:
         self._field: tuple[bytes, bytes] | None = None
 
     def set(self, **values: Any) -> None:
-        """Set values by the names of :meth:`~orbit_net.server.ServerStream.record_load`; None unsets one.
+        """Set metrics by the keywords of :meth:`~orbit_net.server.ServerStream.record_load`; None unsets one.
 
-        A value that is set is told instead of the measured one. Raises :class:`LocalProtocolError` for a bad one.
+        A value that is set overrides the measured one. Raises :class:`LocalProtocolError` for an invalid value.
         """
-        record(OrcaLoadReport(), values)  # a bad value is told to whoever sets it, and not to a later call
+        record(OrcaLoadReport(), values)  # validate now, not during a later call
         self._set.update(values)
         self._field = None
 
@@ -62,7 +61,7 @@ class LoadMetrics:
             self._errors.add(now)
 
     def report(self) -> OrcaLoadReport:
-        """Return the values of this moment."""
+        """Return the current load report."""
         now = self._clock()
         report = OrcaLoadReport()
         measured = {
@@ -79,9 +78,9 @@ class LoadMetrics:
         return report
 
     def field(self) -> tuple[bytes, bytes]:
-        """Return the field of trailers that holds the report, made anew after a tenth of a second.
+        """Return the encoded report as a trailer field.
 
-        Making it costs as much as a quarter of a call, and no client looks at weights more often.
+        It is cached for 0.1 s, because encoding it costs a quarter of a call.
         """
         now = self._clock()
         if self._field is None or now - self._made >= _REUSED:
@@ -93,7 +92,7 @@ class LoadMetrics:
         if self._sample is None:
             self._sample = now, cpu
         began, used = self._sample
-        # The processor's clock goes by steps: over a few milliseconds it says that all was used, or nothing.
+        # The CPU clock is coarse: over a few milliseconds it reads as 0 or 100 %.
         if now - began >= _SAMPLE:
             self._busy = max(0.0, (cpu - used) / (now - began))
             self._sample = now, cpu

@@ -1,4 +1,4 @@
-"""Reports with every call."""
+"""Per-call ORCA load reports, sent in the trailers (gRFC A51)."""
 
 from __future__ import annotations
 

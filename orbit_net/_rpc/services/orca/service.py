@@ -1,4 +1,4 @@
-"""Reports without calls (gRFC A51, "Out-of-Band")."""
+"""The out-of-band ORCA service, which streams a server's load reports (gRFC A51)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which file defines what: an index over serialized descriptors. Pure."""
+"""An index of serialized file descriptors by file name, symbol and extension, for server reflection. No I/O."""
 
 from __future__ import annotations
 

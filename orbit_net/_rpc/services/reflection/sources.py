@@ -1,4 +1,4 @@
-"""Where the descriptors of a service come from, whoever generated it."""
+"""Collects a service's file descriptors for reflection, from our generated code or google.protobuf's."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def described_files(service: Any) -> Iterator[bytes]:
     pools = set()
     for path, handler in service.__mapping__().items():
         for message_type in (handler.request_type, handler.reply_type):
-            # google.protobuf is not imported for this: who has its messages has it already.
+            # Duck-typed, to avoid importing google.protobuf.
             file = getattr(getattr(message_type, "DESCRIPTOR", None), "file", None)
             if file is not None:
                 yield from _with_imports([file])

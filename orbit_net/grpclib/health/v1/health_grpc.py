@@ -1,4 +1,4 @@
-"""Its stub and its base."""
+"""Re-exports grpclib's stub and base class of the gRPC health service."""
 
 from grpclib.health.v1.health_grpc import HealthBase, HealthStub
 

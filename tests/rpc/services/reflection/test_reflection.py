@@ -100,7 +100,7 @@ async def test_imports_come_along_once(ask):
         ({"all_extension_numbers_of_type": "no.Such"}, "no message 'no.Such' is known"),
         (
             {"file_containing_symbol": "test.Echo.Unary"},
-            "the service test.Echo is served, but its generated code brings no descriptor along",
+            "the service test.Echo is served, but its generated code has no descriptor",
         ),
     ],
 )
