@@ -2,6 +2,7 @@
 
 from orbit_net.grpcio import aio as aio
 from orbit_net.grpcio._grpcio_metadata import __version__ as __version__
+from orbit_net.grpcio._install import install as install
 from orbit_net.grpcio._interfaces import (
     AuthMetadataContext,
     AuthMetadataPlugin,

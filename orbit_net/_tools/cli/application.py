@@ -35,6 +35,12 @@ COMMANDS: Final = {
     "gen": Command(
         "orbit_net._tools.cli.gen", "generate messages, stubs and service bases from .proto files", is_plain=True
     ),
+    "grpcio-wheel": Command(
+        "orbit_net._tools.cli.grpcio_wheel", "write a wheel that makes 'import grpc' use orbit_net", is_plain=True
+    ),
+    "grpcio-which": Command(
+        "orbit_net._tools.cli.grpcio_which", "show which implementation 'import grpc' gives", is_plain=True
+    ),
     "health": Command("orbit_net._tools.cli.health", "check a server's health", is_plain=True, usage_status=1),
     "invoke": Command("orbit_net._tools.cli.invoke", "invoke a method of an actor"),
     "kv": Command("orbit_net._tools.cli.kv", "read, write and watch the keys of a cluster, or of an etcd"),

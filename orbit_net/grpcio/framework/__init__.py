@@ -1,0 +1,1 @@
+"""Helpers of grpcio that programs import."""

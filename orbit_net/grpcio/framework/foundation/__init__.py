@@ -1,0 +1,1 @@
+"""Helpers of grpcio for threads."""
