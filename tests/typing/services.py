@@ -20,10 +20,10 @@ from orbit_net.proto.orbit.shared.services import (
     HealthServiceBase,
     HealthServiceStub,
 )
-from orbit_net.server import Server
+from orbit_net.server import Server, blocking
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
     from typing import Any
 
     from orbit_net.client import OutgoingCall
@@ -61,6 +61,26 @@ class Health(HealthServiceBase):
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
         yield await self.check(request)
+
+
+class BlockingHealth(HealthServiceBase):
+    """Overrides methods by a plain function and a plain generator."""
+
+    @blocking
+    def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
+        return HealthCheckResponse()
+
+    @blocking
+    def watch(self, request: HealthCheckRequest) -> Iterator[HealthCheckResponse]:
+        yield HealthCheckResponse()
+
+
+class BlockingConnection(ConnectionServiceBase):
+    """Overrides a full duplex method by a plain generator."""
+
+    @blocking
+    def open_stream(self, stream: Iterator[MessageProto]) -> Iterator[MessageProto]:
+        yield from stream
 
 
 class ConnectionByStream(ConnectionServiceBase):

@@ -148,7 +148,7 @@ def is_default_interrupt_handler(handler: object) -> bool:
 class Backend:
     """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
-    __slots__ = ("_loop", "_running", "call_at", "clock", "new_scope", "new_wakeup", "spawn")
+    __slots__ = ("_loop", "_running", "call_at", "call_soon", "clock", "new_scope", "new_wakeup", "spawn")
 
     def __init__(self) -> None:
         loop = self._loop = running_loop()
@@ -160,6 +160,8 @@ class Backend:
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""
+        self.call_soon = _caller_of(loop)
+        """Schedules a callback from any thread. Raises :class:`RuntimeError` once the loop has closed."""
         self.new_scope = type(anyio.CancelScope())
         self.new_wakeup = wakeups(loop)
         self.spawn = spawner(loop)
@@ -180,7 +182,7 @@ class Backend:
         if self.is_here():
             function()
         elif not self.has_ended():
-            _caller_of(self._loop)(function)
+            self.call_soon(function)
 
     def has_ended(self) -> bool:
         """Return whether this event loop has closed."""

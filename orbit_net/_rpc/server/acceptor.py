@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.settings import ServerSettings
     from orbit_net._rpc.transport.socket import Peer
 
+    Serve = Callable[[ByteStream], Awaitable[None]]
+
 
 _log = logging.getLogger("orbit_net.server")
 
@@ -51,12 +53,14 @@ class Acceptor:
     def __init__(
         self,
         settings: ServerSettings,
-        serve: Callable[[ByteStream], Awaitable[None]],
+        serve: Serve,
         on_idle: Callable[[], None] | None = None,
     ) -> None:
         self.admission = Admission(settings.connections)
         self._tcp_keepalive = settings.keepalive.tcp_time
         self.busy = 0
+        self.listening = 0
+        """The number of listening sockets that are not closed yet."""
         self._backlog = settings.backlog
         self._serve = serve
         self._on_idle = on_idle
@@ -64,16 +68,23 @@ class Acceptor:
         self._tasks: Tasks | None = None
         self._failing = LogRateLimiter(OUTAGE)
 
-    def start(self, tasks: Tasks, listener: Listener[Any], *, stands_in: bool = False) -> None:
-        """Start accepting from ``listener``. With ``stands_in``, accept only what another worker leaves queued."""
+    def start(
+        self, tasks: Tasks, listener: Listener[Any], *, stands_in: bool = False, serve: Serve | None = None
+    ) -> None:
+        """Start accepting from ``listener``, with its own ``serve`` if one is given.
+
+        With ``stands_in``, accept only what another worker leaves queued.
+        """
+        serve = serve or self._serve
         scope = self._accepting[listener] = anyio.CancelScope(shield=True)
         self._tasks = tasks
         raw = _raw(listener)
         if raw is None:
-            tasks.start_soon(self._accept, tasks, listener, scope)
+            tasks.start_soon(self._accept, tasks, listener, scope, serve)
         else:
             close_in_child(raw)
-            tasks.start_soon(self._accept_queued, tasks, listener, raw, scope, stands_in)
+            self.listening += 1
+            tasks.start_soon(self._accept_queued, tasks, listener, raw, scope, stands_in, serve)
 
     def stop(self) -> None:
         """Accept the connections that are already queued, then close all listeners. Does not wait."""
@@ -89,7 +100,7 @@ class Acceptor:
     # --- socket listeners ---
 
     async def _accept_queued(
-        self, tasks: Tasks, listener: Any, raw: socket, scope: anyio.CancelScope, stands_in: bool
+        self, tasks: Tasks, listener: Any, raw: socket, scope: anyio.CancelScope, stands_in: bool, serve: Serve
     ) -> None:
         """Accept until ``scope`` is cancelled, then empty the accept queue and close the socket.
 
@@ -104,24 +115,25 @@ class Acceptor:
                     if stands_in:
                         await anyio.sleep(_STAND_IN_DELAY)
                     try:
-                        self._take_queue(tasks, raw, _BURST)
+                        self._take_queue(tasks, raw, _BURST, serve)
                     except OSError as error:
                         await self._recover(error)
             if isinstance(listener, UnixListener):
                 listener.unlink()
             try:
                 # At most the backlog, or a steady stream of clients would keep the socket open.
-                self._take_queue(tasks, raw, 0 if stands_in else self._backlog)
+                self._take_queue(tasks, raw, 0 if stands_in else self._backlog, serve)
             except OSError as error:
                 _log.warning("failed to accept queued connections at shutdown: %s", error)
         finally:
             raw.close()
+            self.listening -= 1
             with anyio.CancelScope(shield=True):
                 await listener.aclose()
             if listener not in self._accepting:
                 self._done()
 
-    def _take_queue(self, tasks: Tasks, raw: socket, limit: int) -> None:
+    def _take_queue(self, tasks: Tasks, raw: socket, limit: int, serve: Serve) -> None:
         for _ in range(limit):
             try:
                 accepted, address = raw.accept()
@@ -133,25 +145,25 @@ class Acceptor:
             if self._admit(host):
                 close_in_child(accepted)
                 self.busy += 1
-                tasks.start_soon(self._adopt, accepted, host)
+                tasks.start_soon(self._adopt, accepted, host, serve)
             else:
                 accepted.close()
 
-    async def _adopt(self, accepted: socket, host: str | None) -> None:
+    async def _adopt(self, accepted: socket, host: str | None, serve: Serve) -> None:
         try:
             try:
                 prepare_socket(accepted, tcp_keepalive=self._tcp_keepalive)
             except OSError:
                 accepted.close()  # the client has already disconnected
             else:
-                await self._serve(SocketStream(accepted))
+                await serve(SocketStream(accepted))
         finally:
             self.admission.leave(host)
             self._done()
 
     # --- other listeners ---
 
-    async def _accept(self, tasks: Tasks, listener: Any, scope: anyio.CancelScope) -> None:
+    async def _accept(self, tasks: Tasks, listener: Any, scope: anyio.CancelScope, serve: Serve) -> None:
         """Accept until the listener is closed."""
         with scope:
             while True:
@@ -166,7 +178,7 @@ class Acceptor:
                     await self._recover(error)
                     continue
                 self.busy += 1
-                tasks.start_soon(self._take, transport)
+                tasks.start_soon(self._take, transport, serve)
 
     async def _close(self, listener: Listener[Any], accepting: anyio.CancelScope) -> None:
         try:
@@ -177,7 +189,7 @@ class Acceptor:
         finally:
             self._done()
 
-    async def _take(self, transport: ByteStream) -> None:
+    async def _take(self, transport: ByteStream, serve: Serve) -> None:
         try:
             host = _host(peer_of(transport).address)
             if not self._admit(host):
@@ -188,7 +200,7 @@ class Acceptor:
             except OSError:
                 await transport.aclose()  # the client has already disconnected
             else:
-                await self._serve(transport)
+                await serve(transport)
             finally:
                 self.admission.leave(host)
         finally:

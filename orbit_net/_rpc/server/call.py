@@ -6,11 +6,13 @@ import logging
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, cached_property
+from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
 import anyio
 import anyio.lowlevel
+from grpclib.const import Handler
 from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
 from h2.errors import ErrorCodes
@@ -27,7 +29,7 @@ from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
-from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
+from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
 from orbit_net._rpc.server.request import metadata_of
 from orbit_net._rpc.server.response import NO_FIELDS, OK_TRAILERS, checked_status, conclude, only_grpc_error
@@ -39,7 +41,6 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from anyio import CancelScope
-    from grpclib.const import Handler
     from grpclib.events import _DispatchServerEvents
 
     from orbit_net._rpc.codec.codec import AnyCodec
@@ -52,10 +53,13 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.request import RequestHead
     from orbit_net._rpc.server.settings import ServerSettings
     from orbit_net._rpc.server.status_details import StatusDetailsEncoder
+    from orbit_net._rpc.server.threads import HandlerThread, ThreadPool
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net._rpc.transport.stream import Stream
     from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net._rpc.transport.writer import Writer
+
+    Router = Callable[["ServerStream[Any, Any]"], Handler | Awaitable[Handler | None] | None]
 
 _log = logging.getLogger("orbit_net.server")
 
@@ -67,7 +71,16 @@ HIDDEN: Final = "Internal Server Error"
 """The status message for an exception in a handler. The exception's text goes only to the log."""
 
 
-@dataclass(frozen=True, slots=True)
+class _Bytes:
+    """The codec of calls whose handler serializes messages itself."""
+
+    def encode(self, message: bytes, _: object) -> bytes:
+        return message
+
+    decode = encode
+
+
+@dataclass(frozen=True)
 class ServerContext:
     """State shared by all calls of one server.
 
@@ -86,6 +99,14 @@ class ServerContext:
     dispatch: _DispatchServerEvents
     listeners: Mapping[Any, Any]
     drain: DrainNotifier
+    threads: ThreadPool
+    router: Router | None
+
+    @cached_property
+    def raw(self) -> ServerContext:
+        """The state for calls that use :meth:`ServerStream._use_bytes`."""
+        settings = replace(self.settings, response_headers="first-reply")
+        return replace(self, codec=cast("AnyCodec", _Bytes()), settings=settings)
 
 
 _EARLY: Final = " when {}; set it earlier, or use ServerSettings(response_headers='first-reply')"
@@ -96,7 +117,7 @@ _current: ContextVar[ServerStream[Any, Any]] = ContextVar("orbit_net_call")
 
 
 def current_call() -> ServerStream[Any, Any]:
-    """Return the call that this task handles; raises :class:`LocalProtocolError` outside a handler."""
+    """Return the call that this task or thread handles; raises :class:`LocalProtocolError` outside a handler."""
     try:
         return _current.get()
     except LookupError:
@@ -127,6 +148,9 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     The handler is cancelled when the client cancels or disconnects, or the deadline expires. One task may receive while
     several send. :meth:`recv_message` raises :class:`grpclib.GRPCError` for an invalid request; if the handler does not
     catch it, the client gets that status.
+
+    A blocking handler reads requests with ``for``. In its thread it may also use the metadata, :attr:`peer`,
+    :meth:`abort`, :meth:`wait_cancelled` and, for reading, :attr:`deadline`.
     """
 
     # Invariant: nothing is sent once _trailers_sent is set.
@@ -150,8 +174,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     _handled = False
     _arrival: Arrival | None = None
     _report: ServerReport | None = None
+    _thread: HandlerThread | None = None
     scope: CancelScope | None = None
     cancelled = False
+    """Whether the client has cancelled or disconnected, or the deadline has expired."""
     message_size = 0
     """Uncompressed size in bytes of the last message received."""
 
@@ -188,6 +214,12 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         return self._metadata
 
     @property
+    def raw_metadata(self) -> RawMetadata:
+        """The metadata as the client sent it, with ``user-agent`` and ``grpc-`` keys such as ``grpc-trace-bin``."""
+        assert self._stream.headers is not None
+        return RawMetadata.received(self._stream.headers.fields)
+
+    @property
     def deadline(self) -> Deadline | None:
         """The call's deadline, or None. Calls made inside the handler inherit it.
 
@@ -195,6 +227,8 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         """
         if self._deadline is None:
             return None
+        if self._thread is not None and not self._thread.on_loop:
+            return self._thread.deadline
         return Deadline.from_timeout(max(0.0, self._deadline - anyio.current_time()))
 
     @deadline.setter
@@ -265,6 +299,30 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     def retype(self, message_type: type[Any]) -> bool:
         """Switch to a wire-compatible message class; False if a hook, listener or codec prevents it. Internal."""
         return self._retype(message_type, self._context.codec, self._context.listeners)
+
+    def _use_bytes(self) -> None:
+        """Exchange serialized messages, and send no headers before the first response."""
+        self._context = self._context.raw
+
+    # --- blocking handlers ---
+
+    def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """In a blocking handler, wait until the call is cancelled. Return False if ``timeout`` seconds pass first."""
+        return self._blocking().wait_ended(timeout)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Request:
+        message: Request | None = self._blocking().receive()
+        if message is None:
+            raise StopIteration
+        return message
+
+    def _blocking(self) -> HandlerThread:
+        if self._thread is None:
+            raise TypeError(f"the handler of {self.method} runs on the event loop: use 'async for', or @blocking")
+        return self._thread
 
     # --- receiving ---
 
@@ -756,6 +814,23 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
             await self._open_response(_ON_HANDLER_START)
         await func(self)
+
+    async def _route(self) -> bool:
+        """Run the handler that the server's router chooses. Return False if there is none."""
+        router = self._context.router
+        handler: Any = None if router is None else router(self)
+        if isawaitable(handler):
+            handler = await handler
+        if handler is None:
+            return False
+        if not isinstance(handler, Handler):
+            raise TypeError(f"the router returned a {type(handler).__name__}, not a grpclib.const.Handler or None")
+        self._client_streaming, self._server_streaming = handler.cardinality.value
+        self._handler, self._request_type, self._reply_type = handler, handler.request_type, handler.reply_type
+        if self._context.settings.response_headers == "at-once" and (self._client_streaming or self._server_streaming):
+            await self._open_response(_ON_HANDLER_START)
+        await handler.func(self)
+        return True
 
     async def _dispatch_request(self, func: Any) -> Any:
         self._metadata, func = await self._context.dispatch.recv_request(

@@ -6,7 +6,7 @@ Source: PROTOCOL-HTTP2, "Requests". The error responses follow grpc-go.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
@@ -63,12 +63,20 @@ def metadata_of(block: HeaderBlock) -> Metadata:
 
 
 def read_request(
-    block: HeaderBlock, handlers: Mapping[str, Handler], settings: ServerSettings, *, custom_codec: bool = False
+    block: HeaderBlock,
+    handlers: Mapping[str, Handler],
+    settings: ServerSettings,
+    *,
+    custom_codec: bool = False,
+    routed: bool = False,
 ) -> RequestHead:
-    """Parse request headers. Content subtypes other than protobuf are accepted only with a ``custom_codec``."""
+    """Parse request headers. Content subtypes other than protobuf are accepted only with a ``custom_codec``.
+
+    If the server is ``routed``, an unknown method is left to its router.
+    """
     path = block.pseudo[b":path"].decode("latin-1")
     content_type = block.get(b"content-type") or b""
-    handler = handlers.get(path, NO_HANDLER if settings.hide_methods else None)
+    handler = handlers.get(path, NO_HANDLER if routed or settings.hide_methods else None)
     rejection = _reject(block, content_type, path, handler, settings)
     if rejection is None and not custom_codec:
         rejection = _reject_subtype(content_type)
@@ -133,9 +141,10 @@ def _not_found(path: str) -> str:
     return f"Method not found: {path[:256]}"
 
 
-async def _unimplemented(call: Any) -> NoReturn:
-    raise GRPCError(Status.UNIMPLEMENTED, _not_found(call.method))
+async def _route(call: Any) -> None:
+    if not await call._route():  # noqa: SLF001 - a ServerStream
+        raise GRPCError(Status.UNIMPLEMENTED, _not_found(call.method))
 
 
-NO_HANDLER: Final = Handler(_unimplemented, Cardinality.UNARY_UNARY, bytes, bytes)
-"""The handler for unknown methods with ``hide_methods``. It runs after the interceptors."""
+NO_HANDLER: Final = Handler(_route, Cardinality.UNARY_UNARY, bytes, bytes)
+"""The handler for unknown methods with a router or ``hide_methods``. It runs after the interceptors."""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.aio.user_errors import close_iterator
+from grpclib.const import Cardinality
+
 from orbit_net._base.public import set_module
+from orbit_net._rpc.server.blocking import PlainMethod, send_all
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import Awaitable, Callable
 
     from grpclib.const import Handler
 
@@ -19,7 +21,10 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.server")
 class Service(ABC):
-    """The base class of services. A generated subclass maps method paths to its methods in ``__mapping__``."""
+    """The base class of services. A generated subclass maps method paths to its methods in ``__mapping__``.
+
+    A method may be async, or block: a plain ``def`` or generator runs in a thread of the server's executor.
+    """
 
     @abstractmethod
     def __mapping__(self) -> dict[str, Handler]:
@@ -32,59 +37,29 @@ class Service(ABC):
         """
         return ()
 
-    def _unary_unary(
-        self, method: Callable[[Any], Awaitable[Any]]
-    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+    def _unary_unary(self, method: Callable[[Any], Any]) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         async def handle(stream: ServerStream[Any, Any]) -> None:
             await stream.send_message(await method(await stream.recv_message()))
 
-        return handle
+        return handle if iscoroutinefunction(method) else PlainMethod(method, Cardinality.UNARY_UNARY).handle
 
-    def _unary_stream(
-        self, method: Callable[[Any], AsyncIterator[Any]]
-    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+    def _unary_stream(self, method: Callable[[Any], Any]) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         async def handle(stream: ServerStream[Any, Any]) -> None:
-            replies = method(await stream.recv_message())
-            if not hasattr(replies, "__aiter__"):
-                raise _no_replies(stream, replies)
-            await _send_all(stream, replies)
+            await send_all(stream, method(await stream.recv_message()))
 
-        return handle
+        return handle if isasyncgenfunction(method) else PlainMethod(method, Cardinality.UNARY_STREAM).handle
 
-    def _stream_unary(
-        self, method: Callable[[AsyncIterator[Any]], Awaitable[Any]]
-    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+    def _stream_unary(self, method: Callable[[Any], Any]) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         async def handle(stream: ServerStream[Any, Any]) -> None:
             await stream.send_message(await method(stream))
 
-        return handle
+        return handle if iscoroutinefunction(method) else PlainMethod(method, Cardinality.STREAM_UNARY).handle
 
-    def _stream_stream(
-        self, method: Callable[[ServerStream[Any, Any]], Awaitable[None] | AsyncIterator[Any]]
-    ) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+    def _stream_stream(self, method: Callable[[Any], Any]) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
+        # Either an async generator that yields responses, or a coroutine that sends them on the stream.
         async def handle(stream: ServerStream[Any, Any]) -> None:
-            answer: Any = method(stream)
-            # Either an async generator that yields responses, or a coroutine that sends them on the stream.
-            if hasattr(answer, "__aiter__"):
-                await _send_all(stream, answer)
-            else:
-                await answer
+            await send_all(stream, method(stream))
 
-        return handle
-
-
-def _no_replies(stream: ServerStream[Any, Any], returned: object) -> TypeError:
-    if isinstance(returned, Coroutine):
-        returned.close()  # avoids the "never awaited" warning
-    return TypeError(f"{stream.method} has a streaming response: its method must be an 'async def' that uses 'yield'")
-
-
-async def _send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any]) -> None:
-    """Send what a generator yields, and close it in this task whatever happens."""
-    try:
-        async for reply in replies:
-            sending = stream.send_message(reply)
-            del reply  # do not keep the message alive during backpressure
-            await sending
-    finally:
-        await close_iterator(replies, f"the generator of {stream.method}")
+        if iscoroutinefunction(method):
+            return method
+        return handle if isasyncgenfunction(method) else PlainMethod(method, Cardinality.STREAM_STREAM).handle

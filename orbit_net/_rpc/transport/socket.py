@@ -160,6 +160,14 @@ def _reason(error: OSError) -> str:
     return str(cause or error)
 
 
+def check_reuse_port(address: Address, *, reuse_port: bool) -> None:
+    """Raise :class:`ConfigurationError` if ``reuse_port`` is set and SO_REUSEPORT cannot apply to ``address``."""
+    if reuse_port and isinstance(address, UnixAddress):
+        raise ConfigurationError(f"cannot listen on {address} with reuse_port: a Unix socket has no port to share")
+    if reuse_port and not hasattr(_socket, "SO_REUSEPORT"):
+        raise ConfigurationError(f"cannot listen on {address} with reuse_port: this system cannot share ports")
+
+
 async def listen(
     address: Address, *, backlog: int = 1_024, reuse_port: bool = False
 ) -> tuple[list[Listener[SocketStream]], list[str]]:
@@ -168,10 +176,7 @@ async def listen(
     A stale Unix socket file is replaced, and ours is removed on close. ``reuse_port`` sets SO_REUSEPORT. Raises
     :class:`ConfigurationError` if the address cannot be bound.
     """
-    if reuse_port and isinstance(address, UnixAddress):
-        raise ConfigurationError(f"cannot listen on {address} with reuse_port: a Unix socket has no port to share")
-    if reuse_port and not hasattr(_socket, "SO_REUSEPORT"):
-        raise ConfigurationError(f"cannot listen on {address} with reuse_port: this system cannot share ports")
+    check_reuse_port(address, reuse_port=reuse_port)
     try:
         need_sockets(address)
         if isinstance(address, UnixAddress):

@@ -6,7 +6,8 @@ import errno
 import os
 import socket as _socket
 import stat
-from contextlib import asynccontextmanager, suppress
+import time
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -15,9 +16,9 @@ from anyio.abc import Listener, SocketStream
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
-    from anyio.abc import SocketListener, TaskGroup
+    from anyio.abc import TaskGroup
 
 
 _TIMEOUT: Final = 10.0
@@ -25,19 +26,34 @@ _TIMEOUT: Final = 10.0
 _PAUSE: Final = 0.005
 
 
+class SocketFile:
+    """The file of a Unix socket that this process has just bound."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self._file = _identity(path)
+        self._owner = os.getpid()  # a forked child leaves the file to its parent
+
+    def unlink(self) -> None:
+        """Remove the file, unless another socket has replaced it. Idempotent."""
+        file, self._file = self._file, None
+        if file is not None and self._owner == os.getpid() and _identity(self.path) == file:
+            with suppress(OSError):  # the folder may be gone, or read-only by now
+                os.unlink(self.path)
+
+
 @set_module("orbit_net.net")
 class UnixListener(Listener[SocketStream]):
     """A Unix socket listener that removes its file on close, unless another socket has replaced it."""
 
-    def __init__(self, listener: SocketListener, path: str) -> None:
+    def __init__(self, listener: Listener[SocketStream], path: str) -> None:
         self._listener = listener
-        self._path = path
-        self._file = _identity(path)
-        self._owner = os.getpid()  # a forked child leaves the file to its parent
+        self._file = SocketFile(path)
 
     async def accept(self) -> SocketStream:
         """Wait for the next connection."""
-        return await self._listener.accept()
+        accepted: SocketStream = await self._listener.accept()  # type: ignore[attr-defined]
+        return accepted
 
     async def serve(self, handler: Callable[[SocketStream], Any], task_group: TaskGroup | None = None) -> None:
         """Hand each connection to ``handler`` in a task of its own."""
@@ -49,10 +65,7 @@ class UnixListener(Listener[SocketStream]):
         Call it before closing the socket: until then, no other file can reuse its inode and no other server takes the
         path.
         """
-        file, self._file = self._file, None
-        if file is not None and self._owner == os.getpid() and _identity(self._path) == file:
-            with suppress(OSError):  # the folder may be gone, or read-only by now
-                os.unlink(self._path)
+        self._file.unlink()
 
     async def aclose(self) -> None:
         """Remove the file and stop listening."""
@@ -71,13 +84,39 @@ async def listen_unix(path: str, *, backlog: int) -> Listener[SocketStream]:
         return await anyio.create_unix_listener(path, backlog=backlog)
     # Without the lock, two servers could both find a stale socket, and the second would remove the first one's new
     # file.
-    async with _directory_lock(path):
+    with _directory_lock(path) as lock:
+        with anyio.move_on_after(_TIMEOUT):
+            while not lock():  # noqa: ASYNC110 - blocked worker threads could starve the lock's holder
+                await anyio.sleep(_PAUSE)
         _check(path)
         return UnixListener(await anyio.create_unix_listener(path, backlog=backlog), path)
 
 
+def bind_unix(path: str, *, backlog: int) -> tuple[_socket.socket, SocketFile | None]:
+    """Listen like :func:`listen_unix` without an event loop. Return the socket, and its file if it has one."""
+    raw = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
+    try:
+        if path.startswith("\0"):
+            raw.bind(path)
+            raw.listen(backlog)
+            return raw, None
+        with _directory_lock(path) as lock:
+            deadline = time.monotonic() + _TIMEOUT
+            while not lock() and time.monotonic() < deadline:
+                time.sleep(_PAUSE)
+            _check(path)
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+            raw.bind(path)
+            raw.listen(backlog)
+            return raw, SocketFile(path)
+    except BaseException:
+        raw.close()
+        raise
+
+
 def _check(path: str) -> None:
-    """Raise :class:`OSError` unless the path is free or a stale socket, which anyio replaces."""
+    """Raise :class:`OSError` unless the path is free or a stale socket, which may be replaced."""
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
             raise OSError(errno.EADDRINUSE, "the path exists and is not a socket")
@@ -101,28 +140,29 @@ def _is_live(path: str) -> bool:
         return True
 
 
-@asynccontextmanager
-async def _directory_lock(path: str) -> AsyncIterator[None]:
-    """Hold an exclusive lock on the socket's directory, or proceed without it if it cannot be had in time."""
+@contextmanager
+def _directory_lock(path: str) -> Iterator[Callable[[], bool]]:
+    """Yield a function that tries to lock the socket's directory for the block; it returns False if that is held.
+
+    A caller proceeds without the lock if it cannot be had in time, or at all.
+    """
     try:
         import fcntl  # noqa: PLC0415 - not on every system
 
         folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
     except (ImportError, OSError):
-        yield
+        yield lambda: True
         return
+
+    def lock() -> bool:
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
+
     try:
-        with anyio.move_on_after(_TIMEOUT):
-            while True:
-                try:
-                    fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    await anyio.sleep(_PAUSE)  # polled: blocked worker threads could starve the lock's holder
-                except OSError:
-                    break
-                else:
-                    break
-        yield
+        yield lock
     finally:
         os.close(folder)
 

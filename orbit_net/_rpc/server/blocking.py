@@ -1,0 +1,155 @@
+"""Service methods that are not ``async def``: choosing between a thread and the event loop, and running them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Coroutine, Generator, Iterable, Iterator
+from functools import partial
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, unwrap
+from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+
+from orbit_net._base.aio.user_errors import close_iterator
+from orbit_net._rpc.server.threads import HandlerThread
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from grpclib.const import Cardinality
+
+    from orbit_net._rpc.server.call import ServerStream
+
+Owner = TypeVar("Owner")
+Request = TypeVar("Request")
+Reply = TypeVar("Reply")
+
+_ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Future|Task)\[|asyncio\.").search
+"""Return annotations of async results. A bare ``Task`` is more likely a message."""
+_BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
+
+
+@overload
+def blocking(  # type: ignore[overload-overlap]
+    method: Callable[[Owner, Iterator[Request]], Iterator[Reply]], /
+) -> Callable[[Owner, ServerStream[Request, Reply]], AsyncIterator[Reply]]: ...
+@overload
+def blocking(
+    method: Callable[[Owner, Iterator[Request]], Reply], /
+) -> Callable[[Owner, AsyncIterator[Request]], Coroutine[Any, Any, Reply]]: ...
+@overload
+def blocking(  # type: ignore[overload-overlap]
+    method: Callable[[Owner, Request], Iterator[Reply]], /
+) -> Callable[[Owner, Request], AsyncIterator[Reply]]: ...
+@overload
+def blocking(
+    method: Callable[[Owner, Request], Reply], /
+) -> Callable[[Owner, Request], Coroutine[Any, Any, Reply]]: ...
+def blocking(method: Any, /) -> Any:
+    """Mark a ``def`` method of a service as blocking, so that it always runs in a thread.
+
+    The server recognizes most blocking methods without it. Type checkers need it: they then see the async signature
+    that the generated base declares. The function itself is returned, so a direct call still blocks.
+    """
+    if iscoroutinefunction(method) or isasyncgenfunction(method):
+        raise ConfigurationError(f"@blocking applies to a plain 'def', and {method.__qualname__} is async")
+    method.__orbit_blocking__ = True
+    return method
+
+
+def _blocks(method: Any, *, streams_responses: bool) -> bool:
+    """Return whether a method that is not ``async def`` needs a thread, as far as its definition shows."""
+    if getattr(method, "__orbit_blocking__", False):
+        return True
+    # A decorator's wrapper or a callable object may hide an async function.
+    for function in (method, unwrap(method), type(method).__call__):
+        if iscoroutinefunction(function) or isasyncgenfunction(function):
+            return False
+        if isgeneratorfunction(function):
+            return True
+    try:
+        returns = str(method.__annotations__["return"])
+    except (AttributeError, KeyError, NameError):
+        returns = ""
+    # A plain function that returns an async iterator is how generated bases declare streaming methods.
+    return not _ASYNC_TYPE(returns) and (not streams_responses or _BLOCKING_TYPE(returns) is not None)
+
+
+class PlainMethod:
+    """The handler of a method that may block, or may return an awaitable or an async iterator.
+
+    Either result is handled wherever the method ran. If it is not the expected one, later calls switch over.
+    """
+
+    __slots__ = ("_blocks", "_client_streaming", "_method", "_server_streaming")
+
+    def __init__(self, method: Callable[[Any], Any], cardinality: Cardinality) -> None:
+        self._method = method
+        self._client_streaming, self._server_streaming = cardinality.value
+        self._blocks = _blocks(method, streams_responses=self._server_streaming)
+
+    async def handle(self, stream: ServerStream[Any, Any]) -> None:
+        """Call the method and send its responses."""
+        # A single request is awaited here, so that a slow client holds no thread.
+        argument = stream if self._client_streaming else await stream.recv_message()
+        if self._blocks:
+            thread = HandlerThread(stream)
+            result = await thread.run(partial(self._call, thread, stream, argument))
+        else:
+            result = self._method(argument)
+        if not self._server_streaming:
+            self._blocks = not isawaitable(result)
+            await stream.send_message(result if self._blocks else await result)
+        elif result is _SENT:
+            return
+        elif hasattr(result, "__aiter__"):
+            self._blocks = False
+            await send_all(stream, result)
+        elif isawaitable(result) and self._client_streaming:
+            self._blocks = False
+            await result
+        elif isinstance(result, Iterator):
+            self._blocks = True
+            thread = HandlerThread(stream)
+            await thread.run(partial(_send_each, thread, stream, result))
+        else:
+            if isinstance(result, Coroutine):
+                result.close()  # avoids the "never awaited" warning
+            raise TypeError(f"{stream.method} has a streaming response: its method must use 'yield'")
+
+    def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
+        result = self._method(argument)
+        if self._server_streaming and _is_responses(result):
+            _send_each(thread, stream, result)
+            return _SENT
+        return result
+
+
+_SENT: Final = object()
+
+
+def _is_responses(result: object) -> bool:
+    """Return whether ``result`` is a blocking iterable of messages. Futures and call streams are iterable too."""
+    return isinstance(result, Iterable) and not (
+        isinstance(result, str | bytes) or hasattr(result, "__aiter__") or isawaitable(result)
+    )
+
+
+def _send_each(thread: HandlerThread, stream: ServerStream[Any, Any], replies: Iterable[Any]) -> None:
+    """Send what an iterable yields, and close a generator in this thread whatever happens."""
+    try:
+        for reply in replies:
+            thread.send(stream.send_message, reply)
+    finally:
+        if isinstance(replies, Generator):
+            replies.close()
+
+
+async def send_all(stream: ServerStream[Any, Any], replies: AsyncIterator[Any]) -> None:
+    """Send what an async generator yields, and close it in this task whatever happens."""
+    try:
+        async for reply in replies:
+            sending = stream.send_message(reply)
+            del reply  # do not keep the message alive during backpressure
+            await sending
+    finally:
+        await close_iterator(replies, f"the generator of {stream.method}")
