@@ -2,6 +2,13 @@
 
 from orbit_net.grpcio import aio as aio
 from orbit_net.grpcio._grpcio_metadata import __version__ as __version__
+from orbit_net.grpcio._handlers import (
+    method_handlers_generic_handler,
+    stream_stream_rpc_method_handler,
+    stream_unary_rpc_method_handler,
+    unary_stream_rpc_method_handler,
+    unary_unary_rpc_method_handler,
+)
 from orbit_net.grpcio._install import install as install
 from orbit_net.grpcio._interfaces import (
     AuthMetadataContext,
@@ -29,6 +36,17 @@ from orbit_net.grpcio._interfaces import (
     UnaryUnaryClientInterceptor,
     UnaryUnaryMultiCallable,
 )
+from orbit_net.grpcio._server import server
+from orbit_net.grpcio._server_credentials import (
+    alts_server_credentials,
+    dynamic_ssl_server_credentials,
+    insecure_server_credentials,
+    local_server_credentials,
+    ssl_server_certificate_configuration,
+    ssl_server_credentials,
+    xds_server_credentials,
+)
+from orbit_net.grpcio._servicers import Servicers as Servicers
 from orbit_net.grpcio._types import (
     CallCredentials,
     ChannelConnectivity,
@@ -79,4 +97,17 @@ __all__ = [
     "UnaryStreamMultiCallable",
     "UnaryUnaryClientInterceptor",
     "UnaryUnaryMultiCallable",
+    "alts_server_credentials",
+    "dynamic_ssl_server_credentials",
+    "insecure_server_credentials",
+    "local_server_credentials",
+    "method_handlers_generic_handler",
+    "server",
+    "ssl_server_certificate_configuration",
+    "ssl_server_credentials",
+    "stream_stream_rpc_method_handler",
+    "stream_unary_rpc_method_handler",
+    "unary_stream_rpc_method_handler",
+    "unary_unary_rpc_method_handler",
+    "xds_server_credentials",
 ]

@@ -27,6 +27,8 @@ from orbit_net.grpcio.aio._base_channel import (
 from orbit_net.grpcio.aio._base_server import Server, ServerInterceptor, ServicerContext
 from orbit_net.grpcio.aio._errors import AioRpcError
 from orbit_net.grpcio.aio._metadata import Metadata
+from orbit_net.grpcio.aio._server import Servicers as Servicers
+from orbit_net.grpcio.aio._server import server
 from orbit_net.grpcio.aio._typing import ChannelArgumentType as ChannelArgumentType
 
 __all__ = [
@@ -52,5 +54,6 @@ __all__ = [
     "UnaryUnaryMultiCallable",
     "UsageError",
     "init_grpc_aio",
+    "server",
     "shutdown_grpc_aio",
 ]

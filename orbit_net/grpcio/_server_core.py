@@ -1,0 +1,128 @@
+"""The part of a server that the blocking and the async API share: handlers, ports and native services."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._rpc.server.server import Server
+from orbit_net._rpc.transport.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.bound_address import BoundAddress
+from orbit_net._rpc.transport.redaction import without_credentials
+from orbit_net.errors import ConfigurationError
+from orbit_net.grpcio._common import decode, options_of
+from orbit_net.grpcio._server_credentials import load
+from orbit_net.grpcio._server_options import reuses_port, settings_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from orbit_net.grpcio._interfaces import GenericRpcHandler, RpcMethodHandler
+    from orbit_net.grpcio._servicers import BaseServicers
+    from orbit_net.grpcio._types import Compression, ServerCredentials
+
+
+class BaseServer:
+    """A native server whose router is a set of servicers. Ports are bound at once, and served from the start on."""
+
+    _ports: Sequence[tuple[BoundAddress, Any]] = ()
+
+    def __init__(
+        self,
+        servicers: BaseServicers,
+        handlers: Iterable[GenericRpcHandler] | None,
+        options: Iterable[tuple[str, Any]] | None,
+        compression: Compression | None,
+    ) -> None:
+        named = options_of(options)
+        self._reuse_port = reuses_port(named)
+        self._servicers = servicers
+        settings = settings_of(named, compression)
+        self._native = Server([], settings=settings, executor=servicers._executor, router=servicers.route)
+        self._native._custom_codec = True  # a servicer may use any content subtype
+        self._listed: set[str] = set()
+        self.add_generic_rpc_handlers(handlers or ())
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[GenericRpcHandler]) -> None:
+        """Add objects that choose the handlers of calls."""
+        self._servicers.add_generic_rpc_handlers(generic_rpc_handlers)
+        self._list_methods()
+
+    def add_registered_method_handlers(
+        self, service_name: str, method_handlers: Mapping[str, RpcMethodHandler]
+    ) -> None:
+        """Add the handlers of a service by method name. They take precedence over generic handlers."""
+        self._servicers.add_registered_method_handlers(service_name, method_handlers)
+        self._list_methods()
+
+    def _list_methods(self) -> None:
+        """Register the new methods with the native server: telemetry names only registered ones."""
+        new = {path: each for path, each in self._servicers.__mapping__().items() if path not in self._listed}
+        self._listed.update(new)
+        self._native.add_service(SimpleNamespace(__mapping__=new.copy))
+
+    @property
+    def servicers(self) -> Any:
+        """The grpcio-style servicers as one native service, for ``Reflection([server.servicers])``. Not in grpcio."""
+        return self._servicers
+
+    def add_service(self, service: Any, *, bypass_interceptors: bool = False) -> None:
+        """Serve a native orbit_net service beside the servicers. Not part of grpcio.
+
+        grpcio-style interceptors and ``maximum_concurrent_rpcs`` do not apply to it. Since interceptors may
+        authenticate, a server that has any raises :class:`ConfigurationError` unless ``bypass_interceptors`` is set.
+        """
+        if self._servicers._interceptors and not bypass_interceptors:
+            raise ConfigurationError(
+                f"the server's interceptors would not run for the native service {type(service).__name__}; pass "
+                "bypass_interceptors=True to accept that, or add Servicers to an orbit_net.server.Server"
+            )
+        self._native.add_service(service)
+
+    def add_insecure_port(self, address: str) -> int:
+        """Bind a plaintext port, and return its number. Raises :class:`RuntimeError` if that fails."""
+        return self._bind(decode(address), None)
+
+    def add_secure_port(self, address: str, server_credentials: ServerCredentials) -> int:
+        """Bind a port with credentials, and return its number. Raises :class:`RuntimeError` if that fails."""
+        return self._bind(decode(address), server_credentials, secure=True)
+
+    def _bind(self, address: str, credentials: object, *, secure: bool = False) -> int:
+        try:
+            tls = load(credentials) if secure else None
+            where = parse_target(address)
+            if isinstance(where, TcpAddress) and where.host == "0.0.0.0":  # in grpcio, both wildcards are dual-stack
+                where = TcpAddress("::", where.port)
+            bound = BoundAddress(str(where), reuse_port=self._reuse_port and isinstance(where, TcpAddress))
+        except ConfigurationError as error:
+            raise RuntimeError(f"Failed to bind to address {without_credentials(address)}: {error}") from error
+        self._ports = [*self._ports, (bound, tls)]
+        self._port_added()
+        return 1 if bound.port is None else bound.port  # grpcio reports 1 for a Unix socket
+
+    def _port_added(self) -> None:
+        """Serve the new port if the server is running."""
+        raise NotImplementedError
+
+    async def _listen(self) -> None:
+        """Accept connections on the ports that are not served yet."""
+        for bound, tls in self._take_ports():
+            with bound:
+                await self._native.listen(bound, tls=tls)
+
+    def _take_ports(self) -> Sequence[tuple[BoundAddress, Any]]:
+        ports, self._ports = self._ports, ()
+        return ports
+
+    def _release_ports(self) -> None:
+        for bound, _ in self._take_ports():
+            bound.close()
+
+
+async def shut_down(native: Server, grace: float | None) -> None:
+    """Stop an open server: cancel the calls that are still open after ``grace`` seconds, or now without any."""
+    try:
+        if grace is not None and grace > 0:
+            await native.drain(grace)
+    finally:
+        await native.aclose()
