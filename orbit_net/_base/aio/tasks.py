@@ -112,6 +112,10 @@ class TaskOwner(Openable):
 
     async def open(self) -> Self:
         """Allow tasks to be started. Raises :class:`ConfigurationError` the second time."""
+        return self.open_nowait()
+
+    def open_nowait(self) -> Self:
+        """Do what :meth:`open` does, from a plain function."""
         self.check_new()
         here = self._backend = current_backend()
         self._spawn, self._new_scope = here.spawn, here.new_scope

@@ -26,9 +26,9 @@ from orbit_net._rpc.deadline import in_steps
 from orbit_net._rpc.http2 import compression as codings
 from orbit_net._rpc.http2.compression import decompress
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
-from orbit_net._rpc.http2.metadata import decode_metadata
+from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata
 from orbit_net._rpc.interceptor import Hooked
-from orbit_net._rpc.transport.stream import Failure
+from orbit_net._rpc.transport.stream import Failure, Stream
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, RpcError
 from orbit_net.status import Status
 
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.stream import Waiter
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
@@ -104,6 +105,11 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return self._method.path
 
     @property
+    def authority(self) -> str:
+        """The ``:authority`` of the request: the server's name, usually with its port."""
+        return self._context.methods.authority.decode()
+
+    @property
     def secure(self) -> bool:
         """Whether the channel uses TLS."""
         return self._context.secure
@@ -145,6 +151,25 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     def status(self) -> Status | None:
         """The final status of the call; None until it has ended."""
         return self._ending()[0] if self._call.ended else None
+
+    @property
+    def status_message(self) -> str | None:
+        """The message of the final status, also of OK; None if there is none yet."""
+        return self._ending()[1] if self._call.ended else None
+
+    @property
+    def raw_initial_metadata(self) -> RawMetadata | None:
+        """The response headers with their ``grpc-`` keys; None until they arrive, empty if there are only trailers."""
+        stream = self._call.stream
+        if stream is None or (stream.headers is None and stream.trailers is None):
+            return None
+        return RawMetadata.received(() if stream.headers is None else stream.headers.fields)
+
+    @property
+    def raw_trailing_metadata(self) -> RawMetadata | None:
+        """The trailers with their ``grpc-`` keys, such as ``grpc-status-details-bin``; None until they arrive."""
+        stream = self._call.stream
+        return None if stream is None or stream.trailers is None else RawMetadata.received(stream.trailers.fields)
 
     @property
     def answered(self) -> bool:
@@ -263,6 +288,27 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             replay.record(data, end=end)
         if not stream.send(data, end=end):
             await stream.room()
+
+    def send_nowait(self, message: Request) -> bool:
+        """Start the call with its only request message from a plain function, if that needs no waiting.
+
+        Return False if the call has to wait for a connection, interceptors or hedging: then pass the message to
+        :meth:`send_message`. Raises the same errors as that.
+        """
+        call, context = self._call, self._context
+        if self._requested or context.chain or self._hooks or self._listeners or call.hedging is not None:
+            return False
+        if observed.calls is not None:
+            call.observe(observed.calls, context)
+        data = self._encode(message, compress=True)
+        self._requested = True
+        call.start(more=True)
+        if call.stream is None:
+            return False
+        self._sent = 1
+        call.replay.record(data, end=True)
+        call.stream.send(data, end=True)
+        return True
 
     async def _send_first(self, message: Request, *, end: bool, compress: bool) -> None:
         await self.send_request()
@@ -404,6 +450,15 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                     await self._dispatch_metadata(stream)
                 self._deliver(stream)
                 return
+
+    def watch(self, waiter: Waiter | None) -> None:
+        """Notify ``waiter`` of each arrival or failure on the current attempt. Stop with None before receiving.
+
+        :meta private:
+        """
+        stream = self._call.stream
+        if type(stream) is Stream:
+            stream.watch(waiter)
 
     def __aiter__(self) -> Self:
         return self

@@ -6,18 +6,21 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
+from orbit_net._rpc.client.interceptors import OutgoingCall
 from orbit_net._rpc.codec.codec import Codec, content_type_of
+from orbit_net._rpc.interceptor import compose
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
     from typing import Any
 
     from orbit_net._rpc.client.config.method_table import MethodTable
-    from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.client.retry.budget import ChannelRetries
     from orbit_net._rpc.client.settings import ChannelSettings
     from orbit_net._rpc.client.transport import ClientTransport
     from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.timers import Timers
 
 
@@ -47,6 +50,12 @@ class CallContext:
     spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     secure: bool
     target: str | None
+
+    def with_credentials(self, credentials: Interceptor[OutgoingCall]) -> CallContext:
+        """Return the context for a call whose own ``credentials`` run before the channel's interceptors."""
+        if not callable(credentials):  # not shown: it may be a token
+            raise ConfigurationError(f"credentials must be CallCredentials, not {type(credentials).__name__}")
+        return replace(self, chain=compose([credentials], self.chain or OutgoingCall.send))
 
     def aside(self, transport: ClientTransport) -> CallContext:
         """Return a context for internal calls, such as health checks, on the subchannel ``transport``.

@@ -339,10 +339,14 @@ class Channel(compat.CallMaker, Openable):
 
     async def open(self) -> Self:
         """Open the channel without connecting. Raises :class:`ConfigurationError` if it was opened before."""
+        return self.open_nowait()
+
+    def open_nowait(self) -> Self:
+        """Do what :meth:`open` does, from a plain function that runs in a task of the event loop."""
         if self._tasks is not None or self.state is Connectivity.SHUTDOWN:
             raise entered_twice("a channel")
         compat.install()
-        await self._owner.open()
+        self._owner.open_nowait()
         self._owner.start_soon(self.run)
         self.attach(self._owner)
         return self
@@ -399,6 +403,16 @@ class Channel(compat.CallMaker, Openable):
         """
         self._entered()
         return await self._changes.wait(last)
+
+    async def wait_for_ready(self) -> None:
+        """Connect, and wait until the channel is READY. Failed attempts are repeated after their backoff.
+
+        Raises :class:`ConfigurationError` if the channel is not open or gets closed.
+        """
+        self._entered()
+        while (state := self.state) is not Connectivity.READY:
+            self.connect()
+            await self._changes.wait(state)
 
     def states(self) -> AsyncIterator[Connectivity]:
         """Yield the current connectivity state and each change, until SHUTDOWN. A slow consumer skips states."""
@@ -478,6 +492,7 @@ class Channel(compat.CallMaker, Openable):
         watcher: Watcher | None = None,
         compression: str | None = None,
         hash_key: str | bytes | None = None,
+        credentials: Interceptor[OutgoingCall] | None = None,
     ) -> ClientStream[Request, Reply]:
         """Create a call, to be used with ``async with``.
 
@@ -497,6 +512,7 @@ class Channel(compat.CallMaker, Openable):
             watcher: Notified when the call starts and ends.
             compression: "gzip", "deflate" or "identity". Overrides the channel's setting.
             hash_key: With ``RingHash`` balancing, calls with the same key go to the same server.
+            credentials: :class:`CallCredentials` or a ``BearerToken`` for this call.
 
         Raises:
             LocalProtocolError: The path, the metadata or the compression is invalid.
@@ -504,7 +520,7 @@ class Channel(compat.CallMaker, Openable):
         effective = inherited_deadline.get()
         if timeout is not None or deadline is not None:
             effective = earliest(self.timers.now(), effective, timeout, deadline)
-        context = self.context
+        context = self.context if credentials is None else self.context.with_credentials(credentials)
         methods = context.methods
         # Hot path: read the cache directly, and call find() only on a miss.
         if compression is None:

@@ -11,7 +11,7 @@ from grpclib.metadata import Deadline
 
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.validation import capable
-from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
+from orbit_net._rpc.http2.metadata import decode_metadata, replace_metadata
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -50,7 +50,7 @@ class GrpclibEvents:
             deadline=converted,
             content_type=self._content_type.decode(),
         )
-        return encode_metadata(metadata)
+        return replace_metadata(fields, metadata)
 
     async def dispatch_message(self, message: Any) -> Any:
         """Dispatch ``SendMessage``, and return the message to send."""

@@ -12,7 +12,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
-from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
+from orbit_net._rpc.http2.metadata import decode_metadata, replace_metadata
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConnectError, LocalProtocolError, OrbitError, RpcError
 from orbit_net.status import Status, status_in
@@ -50,6 +50,11 @@ class OutgoingCall:
     def method(self) -> str:
         """The method path: ``/package.Service/Method``."""
         return self._stream.method
+
+    @property
+    def authority(self) -> str:
+        """The ``:authority`` of the request: the server's name, usually with its port."""
+        return self._stream.authority
 
     @property
     def metadata(self) -> Metadata:
@@ -118,7 +123,7 @@ class OutgoingCall:
             )
         # Re-encode only if an interceptor accessed the metadata.
         if self._metadata is not None:
-            self._call.set_fields(encode_metadata(self._metadata))
+            self._call.set_fields(replace_metadata(self._call.fields, self._metadata))
         self.opened = True
         await self._stream.start_request()
 

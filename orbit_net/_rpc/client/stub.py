@@ -24,8 +24,10 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.call import ClientStream
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
+    from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
-    from orbit_net._rpc.http2.metadata import Metadata, MetadataLike
+    from orbit_net._rpc.http2.metadata import Metadata, MetadataLike, RawMetadata
+    from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.socket import Peer
     from orbit_net.status import Status
 
@@ -56,6 +58,21 @@ class CallInfo:
     def status(self) -> Status | None:
         """The final status of the call; None until it has ended."""
         return self._call.status
+
+    @property
+    def status_message(self) -> str | None:
+        """The message of the final status, also of OK; None if there is none yet."""
+        return self._call.status_message
+
+    @property
+    def raw_initial_metadata(self) -> RawMetadata | None:
+        """The response headers with their ``grpc-`` keys; None until they arrive."""
+        return self._call.raw_initial_metadata
+
+    @property
+    def raw_trailing_metadata(self) -> RawMetadata | None:
+        """The trailers with their ``grpc-`` keys; None until they arrive."""
+        return self._call.raw_trailing_metadata
 
     @property
     def peer(self) -> Peer | None:
@@ -251,6 +268,8 @@ class CallOptions(TypedDict, total=False):
     """False disables the service config's retry or hedging policy. A policy replaces it."""
     hash_key: str | bytes | None
     """With :class:`~orbit_net.client.RingHash` balancing, calls with the same key go to the same server."""
+    credentials: Interceptor[OutgoingCall] | None
+    """:class:`~orbit_net.client.CallCredentials` or a ``BearerToken``. They run before the channel's interceptors."""
 
 
 _OPTIONS: Final = frozenset(CallOptions.__annotations__)

@@ -115,6 +115,11 @@ def encode_metadata(metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
         raise MetadataError(text) from None
 
 
+def replace_metadata(fields: Iterable[tuple[bytes, bytes]], metadata: MetadataLike) -> list[tuple[bytes, bytes]]:
+    """Return the fields for ``metadata``, and those ``grpc-`` ones of ``fields`` that :func:`decode_metadata` hid."""
+    return encode_metadata(metadata) + [field for field in fields if field[0][:5] == b"grpc-"]
+
+
 def _encode_pair(key: Any, value: Any, encode_key: Callable[[str], bytes]) -> tuple[bytes, bytes]:
     name = encode_key(key) if isinstance(key, str) else _reject_key(key)
     if name[-4:] == b"-bin":

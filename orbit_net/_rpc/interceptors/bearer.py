@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
-
-from grpclib.exceptions import GRPCError
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.client.call_credentials import provider_failure
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.status import Status, status_in
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -19,20 +18,6 @@ if TYPE_CHECKING:
 
 is_token = re.compile(r"[!-~]+").fullmatch
 """Whether a text can be a token: visible ASCII. Real issuers go beyond RFC 6750, with ``:``, ``|`` or ``!``."""
-
-_MISPLACED: Final = frozenset(
-    {
-        Status.OK,
-        Status.INVALID_ARGUMENT,
-        Status.NOT_FOUND,
-        Status.ALREADY_EXISTS,
-        Status.FAILED_PRECONDITION,
-        Status.ABORTED,
-        Status.OUT_OF_RANGE,
-        Status.DATA_LOSS,
-    }
-)
-"""Statuses that only a server may give; from a provider of credentials they become INTERNAL (gRFC A54)."""
 
 
 @set_module("orbit_net.interceptors")
@@ -74,12 +59,8 @@ class BearerToken:
 async def _ask(provider: Callable[[], Awaitable[str]]) -> str:
     try:
         token: Any = await provider()
-    except GRPCError as error:
-        said = (status_in(error) or (Status.UNKNOWN,))[0]
-        status = Status.INTERNAL if said in _MISPLACED else said
-        raise RpcError(status, f"the token provider failed with {said.name}") from error
     except Exception as error:
-        raise RpcError(Status.UNAUTHENTICATED, f"the token provider failed: {type(error).__name__}") from error
+        raise provider_failure(error, "the token provider") from error
     if not isinstance(token, str) or not is_token(token):
         raise RpcError(
             Status.UNAUTHENTICATED, "the token provider returned an invalid token: expected a str of visible ASCII"

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import anyio
 
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._rpc.client.channel import Channel as AsyncChannel
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit_net._rpc.client.balancer import Balancing
     from orbit_net._rpc.client.config.service_config import ServiceConfig
@@ -24,6 +27,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.sync.loop_thread import LoopThread
     from orbit_net._rpc.transport.credentials import Credentials
     from orbit_net._rpc.transport.tls import TlsConfig
+
+Result = TypeVar("Result")
 
 
 @set_module("orbit_net.sync")
@@ -83,6 +88,24 @@ class Channel(BlockingResource[AsyncChannel]):
         """The channel's gRPC connectivity state."""
         return self._bound.object.state
 
+    def connect(self) -> None:
+        """Start connecting now instead of on the first call. Does not wait."""
+        thread, channel = self.at_home()
+        thread.call_soon(channel.connect)
+
+    def wait_for_state_change(self, last: Connectivity, timeout: Timeout = None) -> Connectivity:
+        """Wait until the connectivity state differs from ``last``, and return it; ``last`` on timeout."""
+        thread, channel = self.at_home()
+        return thread.run(lambda: _within(timeout, partial(channel.wait_for_state_change, last), last))
+
+    def wait_for_ready(self, timeout: Timeout = None) -> bool:
+        """Connect, and wait until the channel is READY. Return False if ``timeout`` seconds pass first.
+
+        Raises :class:`~orbit_net.errors.ConfigurationError` if the channel is or gets closed.
+        """
+        thread, channel = self.at_home()
+        return thread.run(_within, timeout, channel.wait_for_ready, False) is not False
+
     def at_home(self) -> tuple[LoopThread, AsyncChannel]:
         """Return the loop thread and the open async channel that runs on it. Internal.
 
@@ -92,3 +115,9 @@ class Channel(BlockingResource[AsyncChannel]):
 
     def __repr__(self) -> str:
         return f"<sync.Channel of {self._bound.object!r}>"
+
+
+async def _within(timeout: Timeout, wait: Callable[[], Awaitable[Result]], default: Result) -> Result:
+    with anyio.move_on_after(None if timeout is None else timeout_of(timeout)):
+        return await wait()
+    return default

@@ -66,15 +66,21 @@ class Threads:
             # Patched meanwhile: threading no longer knows this thread, and would raise KeyError at its end.
             self._never.acquire()
 
-    def acquire(self, lock: threading.Lock) -> None:
-        """Wait for a lock of :attr:`new_lock`, while signal handlers and other greenlets run."""
-        if not self._green and _is_patched():
-            while not lock.acquire(blocking=False):
-                time.sleep(_POLL)
-            return
-        timeout = _WAIT_SLICE if self.get_ident() == threading.main_thread().ident else -1  # signals go to main only
-        while not lock.acquire(timeout=timeout):
-            pass
+    def acquire(self, lock: threading.Lock, timeout: float | None = None) -> bool:
+        """Wait for a lock of :attr:`new_lock`, while signal handlers and other greenlets run. False on timeout."""
+        polling = not self._green and _is_patched()
+        main = self.get_ident() == threading.main_thread().ident  # signals go to the main thread only
+        step = _POLL if polling else _WAIT_SLICE if main else threading.TIMEOUT_MAX if timeout is not None else -1
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while True:
+            if deadline is not None:
+                step = min(step, deadline - time.monotonic())
+                if step <= 0:
+                    return lock.acquire(blocking=False)
+            if lock.acquire(blocking=False) if polling else lock.acquire(timeout=step):
+                return True
+            if polling:
+                time.sleep(step)
 
     def run_loop(self, main: Callable[[], Awaitable[None]]) -> None:
         """Run ``main()`` on a new asyncio event loop in this thread."""

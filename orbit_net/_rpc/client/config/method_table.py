@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit_net import __version__
+from orbit_net._base.public import set_module
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header
@@ -16,6 +17,13 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.method_config import MethodConfig
     from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy
     from orbit_net._rpc.client.settings import ChannelSettings
+
+
+@set_module("orbit_net.client")
+class RawPath(str):
+    """A method path that is sent as it is, even without a leading slash. It must be visible ASCII."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +117,8 @@ class MethodTable:
         return self.known.get(key) or self._make(key, path, encoding)
 
     def _make(self, key: str | tuple[str, str | None], path: str, compression: str | None) -> Method:
-        if not (path.startswith("/") and path.isascii() and path.isprintable() and " " not in path):
+        rooted = path.startswith("/") or (isinstance(path, RawPath) and path != "")
+        if not (rooted and path.isascii() and path.isprintable() and " " not in path):
             raise LocalProtocolError(f"the method {path!r} is not of the form /package.Service/Method")
         # Only generated paths, as in a proxy, reach the limit. Frequently used entries are soon rebuilt.
         if len(self.known) >= _MAX_METHODS:

@@ -1,0 +1,112 @@
+"""Call credentials: metadata that a provider supplies for each call."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from inspect import isawaitable, iscoroutinefunction
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio.to_thread
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.public import set_module
+from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
+from orbit_net.errors import ConfigurationError, MetadataError, RpcError
+from orbit_net.status import Status, status_in
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net._rpc.client.interceptors import OutgoingCall
+    from orbit_net._rpc.http2.metadata import MetadataLike
+
+_SERVER_ONLY: Final = frozenset(
+    {
+        Status.OK,
+        Status.INVALID_ARGUMENT,
+        Status.NOT_FOUND,
+        Status.ALREADY_EXISTS,
+        Status.FAILED_PRECONDITION,
+        Status.ABORTED,
+        Status.OUT_OF_RANGE,
+        Status.DATA_LOSS,
+    }
+)
+"""Statuses that only a server may return. From a provider of credentials they become INTERNAL (gRFC A54)."""
+
+
+def provider_failure(error: Exception, provider: str) -> RpcError:
+    """Return the error of a call whose ``provider`` raised ``error``. Its text is left out: it may quote a secret."""
+    if not isinstance(error, GRPCError):
+        return RpcError(Status.UNAUTHENTICATED, f"{provider} failed: {type(error).__name__}")
+    status = (status_in(error) or (Status.UNKNOWN,))[0]
+    return RpcError(Status.INTERNAL if status in _SERVER_ONLY else status, f"{provider} failed with {status.name}")
+
+
+@set_module("orbit_net.client")
+@dataclass(frozen=True, slots=True)
+class AuthContext:
+    """The call for which a provider of :class:`CallCredentials` is invoked.
+
+    Attributes:
+        method: The method path, ``/package.Service/Method``.
+        service_url: ``https://host/package.Service``, the usual audience of a token, with any port but 443.
+    """
+
+    method: str
+    service_url: str
+
+
+@set_module("orbit_net.client")
+class CallCredentials:
+    """Adds a provider's metadata to each call. Pass it as a call's ``credentials`` or among a channel's interceptors.
+
+    The provider runs once per call, within the call's deadline, and should cache its tokens. If it raises an
+    :class:`~orbit_net.errors.RpcError`, the call fails with that; any other exception gives UNAUTHENTICATED.
+
+    Args:
+        provider: Takes an :class:`AuthContext` and returns metadata or None. An ``async def`` function is awaited on
+            the event loop. Any other function runs in a worker thread, and may block.
+        allow_plaintext: Also send the metadata without TLS. By default such a call fails with UNAUTHENTICATED.
+    """
+
+    def __init__(
+        self,
+        provider: Callable[[AuthContext], Awaitable[MetadataLike | None] | MetadataLike | None],
+        *,
+        allow_plaintext: bool = False,
+    ) -> None:
+        if not callable(provider):
+            raise ConfigurationError(f"a provider of call credentials is a function, not {type(provider).__name__}")
+        self._provider = provider
+        self._blocking = not (iscoroutinefunction(provider) or iscoroutinefunction(type(provider).__call__))
+        self._allow_plaintext = allow_plaintext
+
+    async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
+        """Add the provider's metadata to ``call`` and proceed."""
+        if not (call.secure or self._allow_plaintext):
+            raise RpcError(Status.UNAUTHENTICATED, "call credentials require TLS, and the channel is plaintext")
+        service = call.method.rpartition("/")[0]
+        metadata = await self._fetch(
+            AuthContext(call.method, f"https://{call.authority.removesuffix(':443')}{service}")
+        )
+        try:
+            call.metadata.extend(decode_metadata(encode_metadata(metadata or ())))
+        except MetadataError:  # its text may quote the value
+            raise RpcError(Status.UNAUTHENTICATED, "the credentials provider returned invalid metadata") from None
+        await proceed(call)
+
+    async def _fetch(self, context: AuthContext) -> Any:
+        try:
+            if self._blocking:
+                result = await anyio.to_thread.run_sync(self._provider, context, abandon_on_cancel=True)
+            else:
+                result = self._provider(context)
+            return await result if isawaitable(result) else result
+        except Exception as error:
+            if isinstance(error, RpcError) and error.status not in _SERVER_ONLY:
+                raise
+            raise provider_failure(error, "the credentials provider") from error
+
+    def __repr__(self) -> str:
+        return f"<CallCredentials, {'also in plaintext' if self._allow_plaintext else 'over TLS'}>"
