@@ -1,6 +1,19 @@
 """The API of grpcio's ``grpc`` package on top of orbit_net: ``from orbit_net import grpcio as grpc``."""
 
 from orbit_net.grpcio import aio as aio
+from orbit_net.grpcio import experimental as experimental
+from orbit_net.grpcio._channel import insecure_channel, secure_channel
+from orbit_net.grpcio._credentials import (
+    access_token_call_credentials,
+    alts_channel_credentials,
+    composite_call_credentials,
+    composite_channel_credentials,
+    compute_engine_channel_credentials,
+    local_channel_credentials,
+    metadata_call_credentials,
+    ssl_channel_credentials,
+    xds_channel_credentials,
+)
 from orbit_net.grpcio._grpcio_metadata import __version__ as __version__
 from orbit_net.grpcio._handlers import (
     method_handlers_generic_handler,
@@ -10,6 +23,7 @@ from orbit_net.grpcio._handlers import (
     unary_unary_rpc_method_handler,
 )
 from orbit_net.grpcio._install import install as install
+from orbit_net.grpcio._interceptor import intercept_channel
 from orbit_net.grpcio._interfaces import (
     AuthMetadataContext,
     AuthMetadataPlugin,
@@ -36,6 +50,7 @@ from orbit_net.grpcio._interfaces import (
     UnaryUnaryClientInterceptor,
     UnaryUnaryMultiCallable,
 )
+from orbit_net.grpcio._ready_future import channel_ready_future
 from orbit_net.grpcio._server import server
 from orbit_net.grpcio._server_credentials import (
     alts_server_credentials,
@@ -60,6 +75,7 @@ from orbit_net.grpcio._types import (
     ServerCredentials,
     StatusCode,
 )
+from orbit_net.grpcio._wrap import wrap_channel as wrap_channel
 
 __all__ = [
     "AuthMetadataContext",
@@ -97,17 +113,30 @@ __all__ = [
     "UnaryStreamMultiCallable",
     "UnaryUnaryClientInterceptor",
     "UnaryUnaryMultiCallable",
+    "access_token_call_credentials",
+    "alts_channel_credentials",
     "alts_server_credentials",
+    "channel_ready_future",
+    "composite_call_credentials",
+    "composite_channel_credentials",
+    "compute_engine_channel_credentials",
     "dynamic_ssl_server_credentials",
+    "insecure_channel",
     "insecure_server_credentials",
+    "intercept_channel",
+    "local_channel_credentials",
     "local_server_credentials",
+    "metadata_call_credentials",
     "method_handlers_generic_handler",
+    "secure_channel",
     "server",
+    "ssl_channel_credentials",
     "ssl_server_certificate_configuration",
     "ssl_server_credentials",
     "stream_stream_rpc_method_handler",
     "stream_unary_rpc_method_handler",
     "unary_stream_rpc_method_handler",
     "unary_unary_rpc_method_handler",
+    "xds_channel_credentials",
     "xds_server_credentials",
 ]

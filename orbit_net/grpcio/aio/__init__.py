@@ -25,7 +25,17 @@ from orbit_net.grpcio.aio._base_channel import (
     UnaryUnaryMultiCallable,
 )
 from orbit_net.grpcio.aio._base_server import Server, ServerInterceptor, ServicerContext
+from orbit_net.grpcio.aio._channel import insecure_channel, secure_channel
 from orbit_net.grpcio.aio._errors import AioRpcError
+from orbit_net.grpcio.aio._interceptor import (
+    ClientCallDetails,
+    ClientInterceptor,
+    InterceptedUnaryUnaryCall,
+    StreamStreamClientInterceptor,
+    StreamUnaryClientInterceptor,
+    UnaryStreamClientInterceptor,
+    UnaryUnaryClientInterceptor,
+)
 from orbit_net.grpcio.aio._metadata import Metadata
 from orbit_net.grpcio.aio._server import Servicers as Servicers
 from orbit_net.grpcio.aio._server import server
@@ -38,6 +48,9 @@ __all__ = [
     "BaseError",
     "Call",
     "Channel",
+    "ClientCallDetails",
+    "ClientInterceptor",
+    "InterceptedUnaryUnaryCall",
     "InternalError",
     "Metadata",
     "RpcContext",
@@ -45,15 +58,21 @@ __all__ = [
     "ServerInterceptor",
     "ServicerContext",
     "StreamStreamCall",
+    "StreamStreamClientInterceptor",
     "StreamStreamMultiCallable",
     "StreamUnaryCall",
+    "StreamUnaryClientInterceptor",
     "StreamUnaryMultiCallable",
     "UnaryStreamCall",
+    "UnaryStreamClientInterceptor",
     "UnaryStreamMultiCallable",
     "UnaryUnaryCall",
+    "UnaryUnaryClientInterceptor",
     "UnaryUnaryMultiCallable",
     "UsageError",
     "init_grpc_aio",
+    "insecure_channel",
+    "secure_channel",
     "server",
     "shutdown_grpc_aio",
 ]

@@ -1,0 +1,197 @@
+"""Creation of a native channel from grpcio's target, credentials and channel options."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from orbit_net._rpc.client.config.method_table import USER_AGENT
+from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, KeepaliveSettings, RetrySettings, ServiceConfig
+from orbit_net.errors import ConfigurationError, ConnectError, RpcError
+from orbit_net.grpcio._common import ENCODING_OF, decode, options_of, unsupported
+from orbit_net.grpcio._types import LocalConnectionType
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from orbit_net._rpc.transport.connection import Connection
+    from orbit_net.client import Balancing
+    from orbit_net.grpcio._credentials import Security
+
+_log = logging.getLogger("orbit_net.grpcio")
+
+_INT_MAX: Final = 2**31 - 1
+"""grpcio's value for "never" and "no limit"."""
+
+
+def _size(value: int) -> int:
+    return _INT_MAX if value < 0 else min(value, _INT_MAX)
+
+
+def _seconds(milliseconds: int) -> float:
+    return max(milliseconds, 1) / 1000
+
+
+def _period(milliseconds: int) -> float | None:
+    return None if milliseconds >= _INT_MAX else _seconds(milliseconds)
+
+
+def _encodings(bits: int) -> tuple[str, ...]:
+    return tuple(name for number, name in ENCODING_OF.items() if number and bits >> number & 1)
+
+
+NUMERIC_OPTIONS: Final[dict[str, tuple[str, Callable[[int], Any]]]] = {
+    "grpc.max_receive_message_length": ("max_receive_message", _size),
+    "grpc.max_send_message_length": ("max_send_message", _size),
+    "grpc.max_metadata_size": ("max_header_list", lambda size: max(_size(size), 16_384)),
+    "grpc.absolute_max_metadata_size": ("max_header_list", lambda size: max(_size(size), 1_024)),
+    "grpc.keepalive_time_ms": ("keepalive.time", _period),
+    "grpc.keepalive_timeout_ms": ("keepalive.timeout", _seconds),
+    "grpc.keepalive_permit_without_calls": ("keepalive.permit_without_calls", bool),
+    "grpc.client_idle_timeout_ms": ("idle_timeout", _period),
+    "grpc.initial_reconnect_backoff_ms": ("backoff.initial", _seconds),
+    "grpc.max_reconnect_backoff_ms": ("backoff.maximum", _seconds),
+    # Despite its name, the least time that a connection attempt gets.
+    "grpc.min_reconnect_backoff_ms": ("connect_timeout", lambda least: max(_seconds(least), 20.0)),
+    "grpc.enable_retries": ("retry.enabled", bool),
+    "grpc.per_rpc_retry_buffer_size": ("retry.call_buffer", _size),
+    "grpc.default_compression_algorithm": ("compression", lambda number: ENCODING_OF.get(number or None)),
+    "grpc.compression_enabled_algorithms_bitset": ("accept_compression", _encodings),
+    "grpc.http2.lookahead_bytes": ("stream_window", lambda size: max(_size(size), 64)),
+    "grpc.http2.bdp_probe": ("adaptive_window", bool),
+}
+"""For each option with a number: the field of :class:`ChannelSettings` that it sets, and the conversion."""
+
+REJECTED_OPTIONS: Final = (
+    "grpc.address_http_proxy",
+    "grpc.channel_credentials",
+    "grpc.http_connect_headers",
+    "grpc.http_connect_server",
+    "grpc.internal.channel_credentials",
+    "grpc.security_connector",
+    "grpc.socket_factory",
+    "grpc.socket_mutator",
+)
+"""Options that decide where traffic goes or how it is protected, and that have no counterpart here."""
+
+
+class _Options:
+    """Typed access to the options. As in grpcio, a value of the wrong type is ignored, with a warning."""
+
+    def __init__(self, options: Iterable[tuple[Any, Any]] | None) -> None:
+        self._given = options_of(options)
+        for name in REJECTED_OPTIONS:
+            if name in self._given:
+                raise ConfigurationError(f"the channel option {name!r} affects security and is not supported")
+
+    def number(self, name: str) -> int | None:
+        value = self._given.get(name)
+        if isinstance(value, str):
+            _log.warning("ignoring the channel option %s: it must be an int", name)
+            return None
+        return None if value is None else int(value)
+
+    def text(self, name: str) -> str | None:
+        value = self._given.get(name)
+        if not isinstance(value, str | None):
+            _log.warning("ignoring the channel option %s: it must be a str", name)
+            return None
+        return value or None
+
+
+def _settings(options: _Options, compression: int | None, product: str) -> ChannelSettings:
+    parts: dict[str, dict[str, Any]] = {"": {"idle_timeout": 1_800.0}, "keepalive": {}, "backoff": {}, "retry": {}}
+    for name, (setting, convert) in NUMERIC_OPTIONS.items():
+        if (value := options.number(name)) is not None:
+            part, _, field = setting.rpartition(".")
+            parts[part][field] = convert(value)
+    if compression is not None:
+        parts[""]["compression"] = ENCODING_OF.get(compression or None)
+    backoff = parts["backoff"]
+    backoff["initial"] = min(backoff.get("initial", 1.0), backoff.get("maximum", 120.0))
+    agents = options.text("grpc.primary_user_agent"), product, USER_AGENT, options.text("grpc.secondary_user_agent")
+    return ChannelSettings(
+        authority=options.text("grpc.default_authority"),
+        user_agent=" ".join(filter(None, agents)).strip(),
+        keepalive=KeepaliveSettings(**parts["keepalive"]),
+        backoff=BackoffPolicy(**backoff),
+        retry=RetrySettings(**parts["retry"]),
+        **parts[""],
+    )
+
+
+def _balancing(policy: str | None, config: ServiceConfig | None) -> Balancing | None:
+    """Return the policy of ``grpc.lb_policy_name``, unless the service config has one."""
+    if policy is None or (config is not None and config.balancing is not None):
+        return None
+    with suppress(ConfigurationError):
+        return ServiceConfig(load_balancing=(policy,)).balancing
+    _log.warning("ignoring the unknown load balancing policy %r: using pick_first", policy)
+    return None
+
+
+async def _require_local(kind: LocalConnectionType, connection: Connection) -> None:
+    address = connection.peer.address
+    if isinstance(address, tuple):
+        host = ip_address(address[0])
+        allowed = kind is LocalConnectionType.LOCAL_TCP and (getattr(host, "ipv4_mapped", None) or host).is_loopback
+    else:
+        allowed = kind is LocalConnectionType.UDS
+    if not allowed:
+        raise ConnectError(f"local credentials of type {kind.name} do not allow a connection to {connection.peer}")
+
+
+def _failing_channel(status: Status, error: ConfigurationError) -> Channel:
+    """Return a channel that never connects and fails each call: grpcio's constructors do not raise."""
+    text = f"failed to create the channel: {error}"
+
+    async def connect() -> NoReturn:
+        raise ConnectError(text)
+
+    async def reject(*_: object) -> NoReturn:
+        raise RpcError(status, text)
+
+    return Channel("invalid", connector=connect, interceptors=[reject], proxy=None)
+
+
+def channel_factory(
+    target: str, security: Security, options: Iterable[tuple[Any, Any]] | None, compression: int | None, product: str
+) -> Callable[[], Channel]:
+    """Return a function that creates the native channel. ``product`` is the adapter's part of the user agent."""
+    target, given = decode(target), _Options(options)
+    if target.lower().startswith(("xds:", "google-c2p:")):
+        raise unsupported("xDS")
+    try:
+        settings = _settings(given, compression, product)
+        json = given.text("grpc.service_config")
+        config = None if json is None else ServiceConfig.from_json(json)
+    except ConfigurationError as error:
+        return partial(_failing_channel, Status.INVALID_ARGUMENT, error)
+    local = security.local is not None
+    if security.local is not None:
+        settings = replace(settings, authenticate=partial(_require_local, security.local))
+    direct = local or given.number("grpc.enable_http_proxy") == 0
+    server_name = given.text("grpc.ssl_target_name_override") or settings.authority
+    make = partial(
+        Channel,
+        target,
+        settings=settings,
+        service_config=config,
+        balancing=_balancing(given.text("grpc.lb_policy_name"), config),
+        proxy=None if direct else given.text("grpc.http_proxy") or ENVIRONMENT,
+        interceptors=[security.calls.native(local=local)] if security.calls.sources else [],
+    )
+
+    def create() -> Channel:
+        try:
+            return make(tls=None if security.tls is None else security.tls(server_name=server_name))
+        except ConfigurationError as error:
+            return _failing_channel(Status.UNAVAILABLE, error)
+
+    return create

@@ -1,0 +1,364 @@
+"""The calls of ``grpc.aio``."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import anyio
+
+from orbit_net import errors
+from orbit_net._base.aio.backend import asyncio_module
+from orbit_net._base.aio.tasks import Signal
+from orbit_net.grpcio._common import describe
+from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
+from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Exchange
+from orbit_net.grpcio._types import StatusCode
+from orbit_net.grpcio.aio import _base_call as base
+from orbit_net.grpcio.aio._errors import AioRpcError as AioRpcError
+from orbit_net.grpcio.aio._metadata import Metadata
+from orbit_net.grpcio.aio._tasks import Background, cancelled_error, invalid_state, run_callbacks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Generator, Iterable
+
+    from orbit_net import client
+    from orbit_net.grpcio._exchange import Ending, Payload
+    from orbit_net.grpcio.aio._typing import DoneCallbackType, RequestIterableType
+
+_log = logging.getLogger("orbit_net.grpcio")
+
+MIXED_STYLES: Final = "a call cannot mix an iterator with read(), write() or done_writing()"
+FINISHED: Final = "RPC already finished."
+HALF_CLOSED: Final = "cannot write after done_writing()"
+_OK: Final = StatusCode.OK
+
+
+class AioExchange(Exchange):
+    """A call on the application's event loop.
+
+    A task per call would be a large part of a unary call's cost. So its request is sent at once if possible, and the
+    call is then *parked*: the first task that awaits it receives the response. A task of its own is started only if
+    the response arrives earlier, or if something else waits for the call.
+    """
+
+    parked = False
+    callbacks: list[Callable[[], object]] | None = None
+    _signal: Signal | None = None
+    _task: Background | None = None
+
+    def start(self) -> None:
+        if self.ending is None:
+            self.method._channel._calls.add(self)
+            self._task = Background(self.run)
+
+    def start_with(self, request: Any, *, park: bool) -> None:
+        """Start a call that has a single request."""
+        method = self.method
+        payload = self.request = method._serialize(request)
+        channel = method._channel
+        if payload is None:
+            self.end(UNSERIALIZABLE)
+        elif self.ending is None and channel._backend is not None and channel._backend.is_here():
+            try:
+                stream = self.create_stream(channel._native)
+                self.opened = stream.send_nowait(payload)
+            except errors.OrbitError as error:
+                self.abort(self.ending_of(error))
+                return
+            if park and self.opened:
+                self.parked = True
+                stream.watch(self)
+                channel._calls.add(self)
+                return
+        self.start()
+
+    def set(self) -> None:
+        """Handle an arrival on a parked call. Runs in the connection's reader, which must not start the task itself."""
+        if self.ending is None:
+            self.method._channel._call_soon(self._unpark)
+
+    def claim(self) -> bool:
+        """Return whether the call was parked. If so, the caller must await :meth:`run`."""
+        if not self.parked:
+            return False
+        self.parked = False
+        assert self.stream is not None
+        self.stream.watch(None)
+        return True
+
+    def _unpark(self) -> None:
+        if self.claim():
+            self.start()
+
+    def native_channel(self) -> client.Channel:
+        native: client.Channel = self.method._channel._open()
+        return native
+
+    def changed(self) -> None:
+        if self._signal is not None:
+            self._signal.set()
+        if self.ending is not None:
+            self.method._channel._forget(self)
+            if self.callbacks is not None:
+                callbacks, self.callbacks = self.callbacks, None
+                run_callbacks(callbacks)
+
+    def stop(self) -> None:
+        self.release()
+
+    cancel = Exchange.abort
+
+    async def wait(self, reached: Callable[[], bool] = bool) -> None:
+        """Wait until ``reached()`` or the end of the call."""
+        self._unpark()
+        if self._task is not None:
+            self._task.start()
+        while self.ending is None and not reached():
+            if self._signal is None:
+                self._signal = Signal()
+            await self._signal.wait()
+
+    async def wait_or_cancel(self, reached: Callable[[], bool] = bool) -> None:
+        """Wait like :meth:`wait`. Cancelling the waiting task cancels the call."""
+        try:
+            await self.wait(reached)
+        except BaseException:
+            self.abort()
+            raise
+
+    async def serialized(self, requests: RequestIterableType) -> AsyncIterator[Payload]:
+        """Yield the serialized requests. An exception from the iterator cancels the call."""
+        try:
+            async for request in requests if isinstance(requests, AsyncIterable) else _asynchronous(requests):
+                payload = self.method._serialize(request)
+                if payload is None:
+                    self.abort(UNSERIALIZABLE)
+                    return
+                yield payload
+        except Exception:  # noqa: BLE001 - application code
+            _log.exception("the request iterator of %s failed", self.method._path)
+            self.abort()
+        except asyncio_module().CancelledError:
+            self.abort()
+            raise
+
+
+async def _asynchronous(requests: Iterable[Any]) -> AsyncIterator[Any]:
+    for request in requests:
+        yield request
+
+
+class Call(base.Call):
+    """The methods of all four kinds of call."""
+
+    def __init__(self, exchange: AioExchange) -> None:
+        self._exchange = exchange
+
+    def cancelled(self) -> bool:
+        ending = self._exchange.ending
+        return ending is not None and ending.code is StatusCode.CANCELLED
+
+    def done(self) -> bool:
+        return self._exchange.ending is not None
+
+    def time_remaining(self) -> float | None:
+        return self._exchange.time_remaining()
+
+    def cancel(self) -> bool:
+        return self._exchange.abort()
+
+    def add_done_callback(self, callback: DoneCallbackType) -> None:
+        exchange = self._exchange
+        if exchange.ending is not None:
+            callback(self)
+        else:
+            exchange.callbacks = [*(exchange.callbacks or ()), partial(callback, self)]
+
+    async def _ending(self) -> Ending:
+        exchange = self._exchange
+        await exchange.wait()
+        assert exchange.ending is not None
+        return exchange.ending
+
+    async def initial_metadata(self) -> Metadata:
+        exchange = self._exchange
+        await exchange.wait(lambda: exchange.answered)
+        return Metadata.from_tuple(exchange.initial_metadata())
+
+    async def trailing_metadata(self) -> Metadata:
+        await self._ending()
+        return Metadata.from_tuple(self._exchange.trailing_metadata())
+
+    async def code(self) -> StatusCode:
+        return (await self._ending()).code
+
+    async def details(self) -> str:
+        return (await self._ending()).details
+
+    async def debug_error_string(self) -> str:
+        return (await self._ending()).debug
+
+    async def wait_for_connection(self) -> None:
+        exchange = self._exchange
+        await exchange.wait(lambda: exchange.opened)
+        self._raise_for_status()
+
+    def _raise_for_status(self) -> None:
+        exchange = self._exchange
+        ending = exchange.ending
+        if ending is CANCELLED:
+            raise cancelled_error()
+        if ending is not None and ending.code is not _OK:
+            initial, trailing = map(Metadata.from_tuple, (exchange.initial_metadata(), exchange.trailing_metadata()))
+            raise AioRpcError(ending.code, initial, trailing, ending.details, ending.debug)
+
+    def __repr__(self) -> str:
+        ending = self._exchange.ending
+        if ending is None:
+            return f"<{type(self).__name__} object>"
+        return describe(self, ending.code, ending.details, ending.debug)
+
+
+class _UnaryResponse(Call):
+    _response: Any = None
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._result().__await__()
+
+    async def _result(self) -> Any:
+        exchange = self._exchange
+        if exchange.claim():
+            await exchange.run()
+        elif exchange.ending is None:
+            await exchange.wait_or_cancel()
+        if self._response is None:
+            self._raise_for_status()
+            assert exchange.response is not None
+            self._response = exchange.method._deserialize(exchange.response)
+            if self._response is None:
+                exchange.reject_response()
+                self._raise_for_status()
+        return self._response
+
+
+class Responses:
+    """An async iterator over what ``read()`` returns."""
+
+    def __init__(self, read: Callable[[], Any]) -> None:
+        self._read = read
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        response = await self._read()
+        if response is EOF:
+            raise StopAsyncIteration
+        return response
+
+
+class _StreamResponse(Call):
+    _iterated: bool | None = None
+
+    def _choose_style(self, *, iterated: bool) -> None:
+        if self._iterated is (not iterated):
+            raise UsageError(MIXED_STYLES)
+        self._iterated = iterated
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        self._choose_style(iterated=True)
+        return Responses(self._read)
+
+    async def read(self) -> Any:
+        if not self.done():
+            self._choose_style(iterated=False)
+        return await self._read()
+
+    async def _read(self) -> Any:
+        exchange = self._exchange
+        if not exchange.responses:
+            await exchange.wait_or_cancel(exchange.readable)
+        if exchange.readable():
+            data = exchange.responses.popleft()
+            if not exchange.responses:
+                exchange.wakeup.set()
+            response = exchange.method._deserialize(data)
+            if response is not None:
+                return response
+            exchange.reject_response()
+        self._raise_for_status()
+        return EOF
+
+    def __del__(self) -> None:
+        # Nothing can read the responses any more. A call that still sends from an iterator is left to finish.
+        exchange = self._exchange
+        if exchange.ending is None and exchange.requests is None:
+            exchange.method._channel._call_soon(exchange.abort)
+
+
+class _StreamRequest(Call):
+    def __init__(self, exchange: AioExchange, requests: RequestIterableType | None) -> None:
+        super().__init__(exchange)
+        self._writable = requests is None
+        self._half_closed = False
+        if requests is not None:
+            exchange.requests = exchange.serialized(requests)
+        exchange.start()
+
+    async def write(self, request: Any) -> None:
+        if not self._writable:
+            raise UsageError(MIXED_STYLES)
+        if self.done():
+            raise invalid_state(FINISHED)
+        if self._half_closed:
+            raise invalid_state(HALF_CLOSED)
+        payload = self._exchange.method._serialize(request)
+        if payload is None:
+            self._exchange.abort(UNSERIALIZABLE)
+        await self._send(lambda stream: stream.send_message(payload))
+        self._raise_for_status()
+
+    async def done_writing(self) -> None:
+        if not self._writable:
+            raise UsageError(MIXED_STYLES)
+        if not (self.done() or self._half_closed):
+            self._half_closed = True
+            await self._send(lambda stream: stream.end())
+
+    async def _send(self, send: Callable[[client.ClientStream[Any, Any]], Any]) -> None:
+        exchange = self._exchange
+        if not exchange.opened:
+            await exchange.wait_or_cancel(lambda: exchange.opened)
+        if exchange.ending is not None or exchange.stream is None:
+            return
+        try:
+            await send(exchange.stream)
+        except errors.RpcError:
+            # The receiving task reports this status, after the responses that precede it.
+            if exchange.method._cardinality.server_streaming:
+                exchange.wakeup.set()
+            await exchange.wait_or_cancel()
+        except anyio.get_cancelled_exc_class():
+            exchange.abort()
+            raise
+
+
+class UnaryUnaryCall(_UnaryResponse, base.UnaryUnaryCall[Any, Any]):
+    async def wait_for_connection(self) -> None:
+        await self._ending()
+        self._raise_for_status()
+
+
+class UnaryStreamCall(_StreamResponse, base.UnaryStreamCall[Any, Any]):
+    pass
+
+
+class StreamUnaryCall(_StreamRequest, _UnaryResponse, base.StreamUnaryCall[Any, Any]):
+    pass
+
+
+class StreamStreamCall(_StreamRequest, _StreamResponse, base.StreamStreamCall[Any, Any]):
+    pass

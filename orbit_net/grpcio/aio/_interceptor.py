@@ -1,0 +1,399 @@
+"""Client interceptors of ``grpc.aio``, and the calls that run them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from orbit_net._base.aio.backend import asyncio_module, is_loop_shutdown
+from orbit_net._base.aio.tasks import Signal
+from orbit_net.grpcio import _interfaces
+from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
+from orbit_net.grpcio._exchange import CANCELLED
+from orbit_net.grpcio._types import StatusCode
+from orbit_net.grpcio.aio import _base_call as base
+from orbit_net.grpcio.aio._base_call import public
+from orbit_net.grpcio.aio._base_server import ServerInterceptor as ServerInterceptor
+from orbit_net.grpcio.aio._call import FINISHED, HALF_CLOSED, MIXED_STYLES, Responses
+from orbit_net.grpcio.aio._call import StreamStreamCall as StreamStreamCall
+from orbit_net.grpcio.aio._call import StreamUnaryCall as StreamUnaryCall
+from orbit_net.grpcio.aio._call import UnaryStreamCall as UnaryStreamCall
+from orbit_net.grpcio.aio._call import UnaryUnaryCall as UnaryUnaryCall
+from orbit_net.grpcio.aio._errors import AioRpcError
+from orbit_net.grpcio.aio._tasks import Background, cancelled_error, invalid_state, run_callbacks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+
+    from orbit_net.grpcio._types import CallCredentials
+    from orbit_net.grpcio.aio._metadata import Metadata
+    from orbit_net.grpcio.aio._typing import DoneCallbackType, RequestIterableType
+
+
+class _Details(NamedTuple):
+    method: Any
+    timeout: float | None
+    metadata: Metadata | None
+    credentials: CallCredentials | None
+    wait_for_ready: bool | None
+
+
+@public
+class ClientCallDetails(_Details, _interfaces.ClientCallDetails):  # type: ignore[misc]
+    """The method and options of a call, as a named tuple. An interceptor receives ``method`` as bytes."""
+
+
+@public
+class ClientInterceptor(ABC):
+    """Base class of the four kinds of client interceptor."""
+
+
+@public
+class UnaryUnaryClientInterceptor(ClientInterceptor):
+    """Intercepts unary-unary calls."""
+
+    @abstractmethod
+    async def intercept_unary_unary(
+        self,
+        continuation: Callable[[ClientCallDetails, Any], Awaitable[Any]],
+        client_call_details: ClientCallDetails,
+        request: Any,
+    ) -> Any:
+        """Return the call that ``await continuation(...)`` gives, or a response."""
+
+
+@public
+class UnaryStreamClientInterceptor(ClientInterceptor):
+    """Intercepts unary-stream calls."""
+
+    @abstractmethod
+    async def intercept_unary_stream(
+        self,
+        continuation: Callable[[ClientCallDetails, Any], Awaitable[Any]],
+        client_call_details: ClientCallDetails,
+        request: Any,
+    ) -> Any:
+        """Return the call that ``await continuation(...)`` gives, or an async iterator of responses."""
+
+
+@public
+class StreamUnaryClientInterceptor(ClientInterceptor):
+    """Intercepts stream-unary calls."""
+
+    @abstractmethod
+    async def intercept_stream_unary(
+        self,
+        continuation: Callable[[ClientCallDetails, Any], Awaitable[Any]],
+        client_call_details: ClientCallDetails,
+        request_iterator: RequestIterableType,
+    ) -> Any:
+        """Return the call that ``await continuation(...)`` gives, or a response."""
+
+
+@public
+class StreamStreamClientInterceptor(ClientInterceptor):
+    """Intercepts stream-stream calls."""
+
+    @abstractmethod
+    async def intercept_stream_stream(
+        self,
+        continuation: Callable[[ClientCallDetails, Any], Awaitable[Any]],
+        client_call_details: ClientCallDetails,
+        request_iterator: RequestIterableType,
+    ) -> Any:
+        """Return the call that ``await continuation(...)`` gives, or an async iterator of responses."""
+
+
+class InterceptedCall(base.Call):
+    """A call whose interceptors run in a task. Once they have returned a call, it delegates to that one.
+
+    Args:
+        interceptors: The bound ``intercept_*`` methods, outermost first.
+        invoke: Starts the real call from details and a request.
+        channel: Tracks this call while its interceptors run.
+    """
+
+    def __init__(
+        self,
+        interceptors: Sequence[Callable[..., Awaitable[Any]]],
+        invoke: Callable[[ClientCallDetails, Any], base.Call],
+        channel: Any,
+        details: ClientCallDetails,
+        request: Any,
+    ) -> None:
+        self._interceptors = interceptors
+        self._invoke = invoke
+        self._channel = channel
+        self._deadline = None if details.timeout is None else monotonic() + details.timeout
+        self._call: Any = None
+        self._error: BaseException | None = None
+        self._started: list[base.Call] = []
+        self._callbacks: list[DoneCallbackType] = []
+        self._changed = Signal()
+        channel._calls.add(self)
+        self._task = Background(partial(self._run, details, request))
+
+    async def _run(self, details: ClientCallDetails, request: Any) -> None:
+        try:
+            if self._error is None:
+                self._settle(await self._proceed(0, details, request), None)
+        except Exception as error:  # noqa: BLE001 - raised where the call is awaited
+            self._settle(None, error)
+        except BaseException as error:
+            self._settle(None, cancelled_error())
+            # Awaiting a cancelled call raises asyncio's error also on trio, where it must not leave the task.
+            if not isinstance(error, asyncio_module().CancelledError) or is_loop_shutdown(error):
+                raise
+
+    async def _proceed(self, index: int, details: ClientCallDetails, request: Any) -> Any:
+        if index < len(self._interceptors):
+            result = await self._interceptors[index](partial(self._proceed, index + 1), details, request)
+            return result if isinstance(result, base.Call) else self._as_call(result)
+        if self._error is not None:  # an interceptor has suppressed the cancellation
+            raise cancelled_error()
+        call = self._invoke(details, request)
+        self._started = [*(earlier for earlier in self._started if not earlier.done()), call]
+        return call
+
+    def _as_call(self, result: Any) -> base.Call:
+        """Wrap what an interceptor returned instead of a call."""
+        raise NotImplementedError
+
+    def _settle(self, call: base.Call | None, error: BaseException | None) -> None:
+        if self._settled:
+            return
+        self._call, self._error = call, error
+        self._channel._forget(self)
+        self._changed.set()
+        if call is None:
+            for started in self._started:
+                started.cancel()
+        callbacks, self._callbacks = self._callbacks, []
+        run_callbacks([partial(self.add_done_callback, callback) for callback in callbacks])
+
+    @property
+    def _settled(self) -> bool:
+        return self._call is not None or self._error is not None
+
+    async def _wait(self) -> None:
+        self._task.start()
+        while not self._settled:
+            await self._changed.wait()
+
+    async def _result(self) -> Any:
+        """Return the interceptors' call, or raise their error. Cancelling the waiting task cancels this call."""
+        try:
+            await self._wait()
+        except BaseException:
+            self.cancel()
+            raise
+        if self._error is not None:
+            raise self._error
+        return self._call
+
+    async def _query(self, name: str, if_cancelled: Any) -> Any:
+        await self._wait()
+        if self._error is None:
+            return await getattr(self._call, name)()
+        if isinstance(self._error, AioRpcError):
+            return getattr(self._error, name)()
+        if isinstance(self._error, Exception):
+            raise self._error
+        return if_cancelled
+
+    def cancel(self) -> bool:
+        if self._settled:
+            return self._error is None and bool(self._call.cancel())
+        self._settle(None, cancelled_error())
+        self._task.cancel()
+        return True
+
+    def cancelled(self) -> bool:
+        if isinstance(self._error, AioRpcError):
+            return self._error.code() is StatusCode.CANCELLED
+        if self._error is not None:
+            return not isinstance(self._error, Exception)
+        return self._call is not None and bool(self._call.cancelled())
+
+    def done(self) -> bool:
+        return self._error is not None or (self._call is not None and bool(self._call.done()))
+
+    def time_remaining(self) -> float | None:
+        return None if self._deadline is None else max(self._deadline - monotonic(), 0)
+
+    def add_done_callback(self, callback: DoneCallbackType) -> None:
+        if not self._settled:
+            self._callbacks.append(callback)
+        elif self.done():
+            callback(self)
+        else:
+            self._call.add_done_callback(lambda _: callback(self))
+
+    async def initial_metadata(self) -> Any:
+        return await self._query("initial_metadata", None)
+
+    async def trailing_metadata(self) -> Any:
+        return await self._query("trailing_metadata", None)
+
+    async def code(self) -> Any:
+        return await self._query("code", CANCELLED.code)
+
+    async def details(self) -> Any:
+        return await self._query("details", CANCELLED.details)
+
+    async def debug_error_string(self) -> Any:
+        return await self._query("debug_error_string", "")
+
+    async def wait_for_connection(self) -> None:
+        await (await self._result()).wait_for_connection()
+
+
+class UnaryUnaryCallResponse(base.UnaryUnaryCall[Any, Any]):
+    """A response that an interceptor returned, as a finished call."""
+
+    def __init__(self, response: Any) -> None:
+        self._response = response
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        yield from ()
+        return self._response
+
+    def cancel(self) -> bool:
+        return False
+
+    cancelled = cancel
+
+    def done(self) -> bool:
+        return True
+
+    def time_remaining(self) -> None:
+        return None
+
+    def add_done_callback(self, callback: DoneCallbackType) -> None:
+        callback(self)
+
+    async def code(self) -> StatusCode:
+        return StatusCode.OK
+
+    async def details(self) -> str:
+        return ""
+
+    async def initial_metadata(self) -> Any:
+        return None
+
+    trailing_metadata = debug_error_string = wait_for_connection = initial_metadata
+
+
+class _IteratorCall:
+    """The responses that an interceptor returned, with the other methods of the call behind them."""
+
+    def __init__(self, responses: Any, call: Callable[[], base.Call]) -> None:
+        self._responses = responses
+        self._call = call
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        self._responses = aiter(self._responses)
+        return self._responses  # type: ignore[no-any-return]
+
+    async def read(self) -> Any:
+        return await anext(aiter(self), EOF)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call(), name)
+
+
+base.UnaryStreamCall.register(_IteratorCall)
+base.StreamStreamCall.register(_IteratorCall)
+
+
+class _UnaryResponse(InterceptedCall):
+    def _as_call(self, result: Any) -> base.Call:
+        return UnaryUnaryCallResponse(result)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        call = yield from self._result().__await__()
+        return (yield from call.__await__())
+
+
+class _StreamResponse(InterceptedCall):
+    _responses: AsyncIterator[Any] | None = None
+
+    def _as_call(self, result: Any) -> Any:
+        # An interceptor's generator may start the call late, or never.
+        return _IteratorCall(result, lambda: self._started[-1] if self._started else UnaryUnaryCallResponse(None))
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return Responses(self.read)
+
+    async def read(self) -> Any:
+        if self._responses is None:
+            self._responses = aiter(await self._result())
+        response = await anext(self._responses, EOF)
+        if response is EOF and self.cancelled():  # a generator that has raised once is exhausted
+            raise cancelled_error()
+        return response
+
+
+class _StreamRequest(InterceptedCall):
+    """Interceptors always get an iterator of requests. Without one from the application, it yields what is written."""
+
+    def __init__(self, interceptors: Any, invoke: Any, channel: Any, details: ClientCallDetails, request: Any) -> None:
+        self._written: deque[Any] | None = deque() if request is None else None
+        self._half_closed = False
+        self._moved = moved = Signal()
+        super().__init__(interceptors, invoke, channel, details, self._requests() if request is None else request)
+        self.add_done_callback(lambda _: moved.set())
+
+    async def _requests(self) -> AsyncIterator[Any]:
+        written = self._written
+        while written or not self._half_closed:
+            if written:
+                self._moved.set()
+                yield written.popleft()
+            else:
+                await self._moved.wait()
+
+    def _check_open(self) -> None:
+        if isinstance(self._error, Exception) and not isinstance(self._error, AioRpcError):
+            raise self._error
+        if self.done():
+            raise invalid_state(FINISHED)
+
+    async def write(self, request: Any) -> None:
+        if self._written is None:
+            raise UsageError(MIXED_STYLES)
+        self._check_open()
+        if self._half_closed:
+            raise invalid_state(HALF_CLOSED)
+        self._task.start()
+        self._written.append(request)
+        self._moved.set()
+        while self._written:
+            self._check_open()
+            await self._moved.wait()
+
+    async def done_writing(self) -> None:
+        if self._written is None:
+            raise UsageError(MIXED_STYLES)
+        self._half_closed = True
+        self._moved.set()
+
+
+@public
+class InterceptedUnaryUnaryCall(_UnaryResponse, base.UnaryUnaryCall[Any, Any]):
+    """A unary-unary call on a channel with interceptors."""
+
+
+class InterceptedUnaryStreamCall(_StreamResponse, base.UnaryStreamCall[Any, Any]):
+    pass
+
+
+class InterceptedStreamUnaryCall(_StreamRequest, _UnaryResponse, base.StreamUnaryCall[Any, Any]):
+    pass
+
+
+class InterceptedStreamStreamCall(_StreamRequest, _StreamResponse, base.StreamStreamCall[Any, Any]):
+    pass

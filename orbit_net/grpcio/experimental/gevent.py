@@ -1,0 +1,5 @@
+"""The API of ``grpc.experimental.gevent``."""
+
+
+def init_gevent() -> None:
+    """Do nothing: blocking calls detect gevent's patches by themselves."""
