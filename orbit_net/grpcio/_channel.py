@@ -101,7 +101,8 @@ class _Exchange(Exchange):
     def start(self, request: Any) -> Self:
         """Start the call with its request or request iterator. Raises :class:`ValueError` if the channel is closed."""
         channel: Channel = self.method._channel
-        self._waiters: deque[Lock] = deque()
+        self._step_waiters: deque[Lock] = deque()
+        self._end_waiters: deque[Lock] = deque()
         self.callbacks: deque[Callable[[], object]] = deque()
         self.thread, self._native = channel._open()
         if self.method._cardinality.client_streaming:
@@ -142,9 +143,13 @@ class _Exchange(Exchange):
         return self._native
 
     def changed(self) -> None:
-        for waiter in _drain(self._waiters):
+        if self.thread.gone is not None:
+            return  # at program exit, daemon threads and callbacks must not see their calls fail and retry them
+        for waiter in _drain(self._step_waiters):
             waiter.release()
         if self.ending is not None:
+            for waiter in _drain(self._end_waiters):
+                waiter.release()
             channel: Channel = self.method._channel
             channel._calls.discard(self)
             for callback in _drain(self.callbacks):
@@ -157,25 +162,26 @@ class _Exchange(Exchange):
         with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
             self.thread.call_soon(function)
 
-    def wait(self, reached: Callable[[], bool] = bool, timeout: float | None = None) -> bool:
+    def wait(self, reached: Callable[[], bool] | None = None, timeout: float | None = None) -> bool:
         """Wait until ``reached()`` or the end of the call. Return False on timeout."""
         threads = self.thread.threads
+        waiters = self._end_waiters if reached is None else self._step_waiters
         deadline = None if timeout is None else monotonic() + timeout
 
         def finished() -> bool:
-            return self.ending is not None or reached()
+            return self.ending is not None or (reached is not None and reached())
 
         while not finished():
             if self.thread.gone is not None:
                 self.end(Ending(StatusCode.CANCELLED, f"the call cannot complete: {self.thread.gone}"))
             waiter = threads.new_lock()
             waiter.acquire()
-            self._waiters.append(waiter)
+            waiters.append(waiter)
             if finished():
                 break
             if not threads.acquire(waiter, None if deadline is None else deadline - monotonic()):
                 with suppress(ValueError):
-                    self._waiters.remove(waiter)
+                    waiters.remove(waiter)
                 return False
         return True
 
@@ -599,7 +605,11 @@ class Channel(sync.Channel, base.Channel):
             subscription.cancel()
         for exchange in self._calls.copy():
             exchange.abort(_CLOSED)
-        self._bound.close()
+        thread = self._bound._thread
+        if thread is not None and thread.is_current:  # from a finalizer that the collector runs there
+            thread.dismiss(self._bound.object)
+        else:
+            self._bound.close()
 
     def __enter__(self) -> Self:
         return self

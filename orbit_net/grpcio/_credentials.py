@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, field, replace
+from contextvars import copy_context
+from dataclasses import dataclass, field
 from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import anyio
@@ -13,6 +15,7 @@ import anyio.to_thread
 from orbit_net import client, errors
 from orbit_net._base.aio.backend import current_backend
 from orbit_net.grpcio._common import to_native, unsupported
+from orbit_net.grpcio._cython.cygrpc import CompositeChannelCredentials
 from orbit_net.grpcio._interfaces import AuthMetadataContext, AuthMetadataPluginCallback
 from orbit_net.grpcio._types import CallCredentials, ChannelCredentials, LocalConnectionType
 from orbit_net.status import Status
@@ -48,34 +51,43 @@ class _Callback(AuthMetadataPluginCallback):
         self._backend.call(self.called.set)
 
 
-async def _run_plugin(plugin: Callable[..., object], context: _Context) -> MetadataType | None:
-    callback = _Callback()
-    try:
-        await anyio.to_thread.run_sync(plugin, context, callback, abandon_on_cancel=True)
-    except Exception as error:  # noqa: BLE001 - application code
-        _log.exception("an AuthMetadataPlugin failed")
-        callback.results.append((None, error))
-    else:
-        await callback.called.wait()
-    metadata, failure = callback.results[0]
-    if failure is not None:
-        # Google's retry predicates match this text.
-        raise errors.RpcError(Status.UNAVAILABLE, f"Getting metadata from plugin failed with error: {failure}")
-    return metadata
+class _Plugin:
+    """A metadata plugin. As in grpcio, it sees the context variables from when its credentials were created."""
+
+    def __init__(self, plugin: Callable[..., object], *, blocking: bool = True) -> None:
+        self._metadata_plugin = plugin
+        self._blocking = blocking
+        self._variables = copy_context()
+
+    async def fetch(self, context: _Context) -> MetadataType | None:
+        callback = _Callback()
+        invoke = partial(self._variables.copy().run, self._metadata_plugin, context, callback)
+        try:
+            if self._blocking:
+                await anyio.to_thread.run_sync(invoke, abandon_on_cancel=True)
+            else:
+                invoke()
+        except Exception as error:  # noqa: BLE001 - application code
+            _log.exception("an AuthMetadataPlugin failed")
+            callback.results.append((None, error))
+        if not callback.results:
+            await callback.called.wait()
+        metadata, failure = callback.results[0]
+        if failure is not None:
+            # grpcio's text, by which programs recognize expired credentials.
+            raise errors.RpcError(Status.UNAVAILABLE, f"Getting metadata from plugin failed with error: {failure}")
+        return metadata
 
 
 @dataclass(frozen=True, eq=False)
 class Providers:
-    """The content of :class:`CallCredentials`: metadata plugins and constant metadata, in order."""
+    """The content of :class:`CallCredentials`: metadata plugins, in order."""
 
-    sources: tuple[Callable[..., object] | MetadataType, ...] = field(default=(), repr=False)
+    plugins: tuple[_Plugin, ...] = ()
 
     async def _provide(self, call: client.AuthContext) -> client.RawMetadata | None:
         context = _Context(call.service_url, call.method.rpartition("/")[2])
-        pairs: list[Any] = []
-        for source in self.sources:
-            pairs += (await _run_plugin(source, context) if callable(source) else source) or ()
-        return to_native(pairs)
+        return to_native([pair for plugin in self.plugins for pair in await plugin.fetch(context) or ()])
 
     def native(self, *, local: bool) -> client.CallCredentials:
         """Return the native credentials. On a ``local`` channel they need no TLS."""
@@ -89,6 +101,13 @@ class Security:
     tls: Callable[..., client.TlsConfig] | None = field(default=None, repr=False)
     local: LocalConnectionType | None = None
     calls: Providers = field(default_factory=Providers)
+
+
+class _CompositeSecurity(Security, CompositeChannelCredentials):
+    @property
+    def _call_credentialses(self) -> list[SimpleNamespace]:
+        """The plugins, where the fake channel of pytest-grpc looks for them."""
+        return [SimpleNamespace(_metadata_plugin=plugin) for plugin in self.calls.plugins]
 
 
 def security_of(credentials: object) -> Security:
@@ -137,17 +156,18 @@ def metadata_call_credentials(metadata_plugin: Callable[..., object], name: str 
     """Return credentials that run an :class:`AuthMetadataPlugin` in a worker thread for each call."""
     if not callable(metadata_plugin):
         raise TypeError(f"a metadata plugin must be callable, not {type(metadata_plugin).__name__}")
-    return CallCredentials(Providers((metadata_plugin,)))
+    return CallCredentials(Providers((_Plugin(metadata_plugin),)))
 
 
 def access_token_call_credentials(access_token: str) -> CallCredentials:
     """Return credentials that send ``authorization: Bearer <access_token>``."""
-    return CallCredentials(Providers(((("authorization", f"Bearer {access_token}"),),)))
+    metadata = (("authorization", f"Bearer {access_token}"),)
+    return CallCredentials(Providers((_Plugin(lambda _, callback: callback(metadata, None), blocking=False),)))
 
 
 def composite_call_credentials(*call_credentials: CallCredentials) -> CallCredentials:
     """Return credentials that send the metadata of all the given ones."""
-    return CallCredentials(Providers(tuple(one for each in call_credentials for one in providers_of(each).sources)))
+    return CallCredentials(Providers(tuple(one for each in call_credentials for one in providers_of(each).plugins)))
 
 
 def composite_channel_credentials(
@@ -156,7 +176,7 @@ def composite_channel_credentials(
     """Return channel credentials that apply ``call_credentials`` to every call."""
     security = security_of(channel_credentials)
     calls = composite_call_credentials(CallCredentials(security.calls), *call_credentials)
-    return ChannelCredentials(replace(security, calls=providers_of(calls)))
+    return ChannelCredentials(_CompositeSecurity(security.tls, security.local, providers_of(calls)))
 
 
 def compute_engine_channel_credentials(call_credentials: CallCredentials) -> ChannelCredentials:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
@@ -60,4 +61,5 @@ def install() -> None:
         )
     if _Aliases not in sys.meta_path:
         sys.meta_path.insert(0, _Aliases)
+        logging.getLogger("grpc").addHandler(logging.NullHandler())  # grpcio's logger, which programs configure
     sys.modules["grpc"] = adapter

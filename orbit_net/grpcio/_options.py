@@ -185,7 +185,7 @@ def channel_factory(
         service_config=config,
         balancing=_balancing(given.text("grpc.lb_policy_name"), config),
         proxy=None if direct else given.text("grpc.http_proxy") or ENVIRONMENT,
-        interceptors=[security.calls.native(local=local)] if security.calls.sources else [],
+        interceptors=[security.calls.native(local=local)] if security.calls.plugins else [],
     )
 
     def create() -> Channel:

@@ -166,6 +166,12 @@ async def test_close_waits_for_calls_and_rejects_new_ones(intercepted):
             unary(b"a")
 
 
+async def test_call_credentials_need_a_secure_channel():
+    async with connected() as (_, channel):
+        with pytest.raises(aio.UsageError, match="secure channels"):
+            channel.unary_unary(UNARY)(b"", credentials=grpc.access_token_call_credentials("t"))
+
+
 async def test_wrapped_channel_carries_both_kinds_of_stub():
     async with running() as (_, native, stub):
         channel = grpc.wrap_channel(native)
@@ -181,3 +187,18 @@ def test_channel_and_call_can_be_created_before_the_loop(anyio_backend_name):
         channel = aio.insecure_channel(server.listen("127.0.0.1:0")[0])
         call = channel.unary_unary(UNARY)(b"a")
         assert anyio.run(main, backend=anyio_backend_name) == b"a"
+
+
+def test_channel_with_abandoned_calls_reconnects_in_the_next_loop(anyio_backend_name):
+    async def main(last):
+        assert await unary(b"a") == b"a"
+        unary(b"abandoned")
+        if last:
+            await channel.close()
+
+    with sync.Server([Echo()], codec=RawCodec()) as server:
+        channel = aio.insecure_channel(server.listen("127.0.0.1:0")[0])
+        unary = channel.unary_unary(UNARY)
+        with pytest.warns(ResourceWarning, match="not closed"):
+            anyio.run(main, False, backend=anyio_backend_name)
+        anyio.run(main, True, backend=anyio_backend_name)

@@ -5,6 +5,7 @@ import pickle
 import queue
 import socket
 import threading
+from contextvars import ContextVar
 
 import anyio
 import pytest
@@ -135,7 +136,7 @@ def test_application_code_never_runs_on_the_event_loop(target):
 def test_interceptors_change_requests_and_see_outcomes(grpc, channel):
     codes = []
 
-    class Upper(grpc.UnaryUnaryClientInterceptor, grpc.StreamStreamClientInterceptor):
+    class Lower(grpc.UnaryUnaryClientInterceptor, grpc.StreamStreamClientInterceptor):
         def intercept_unary_unary(self, continuation, details, request):
             call = continuation(details._replace(timeout=30), request.lower())
             codes.append(call.code().name)
@@ -144,7 +145,7 @@ def test_interceptors_change_requests_and_see_outcomes(grpc, channel):
         def intercept_stream_stream(self, continuation, details, requests):
             raise KeyError
 
-    intercepted = grpc.intercept_channel(channel, Upper())
+    intercepted = grpc.intercept_channel(channel, Lower())
     assert intercepted.unary_unary(UNARY)(b"A") == b"a"
     assert intercepted.unary_unary(UNARY).future(b"FAIL").exception().details() == "gone"
     assert codes == ["OK", "NOT_FOUND"]
@@ -198,6 +199,15 @@ def test_call_credentials_need_tls_or_matching_local_credentials(target):
     ]:
         with grpcio.secure_channel(target, credentials) as channel:
             assert channel.unary_unary(UNARY).future(b"auth", credentials=token).code().name == code
+
+
+def test_plugin_sees_the_context_variables_of_its_creation(grpc, target):
+    tenant = ContextVar("tenant")
+    token = tenant.set("blue")
+    plugin = grpc.metadata_call_credentials(lambda _, callback: callback([("authorization", tenant.get())], None))
+    tenant.reset(token)
+    with grpc.secure_channel(target, grpc.local_channel_credentials()) as channel:
+        assert channel.unary_unary(UNARY)(b"auth", credentials=plugin) == b"blue"
 
 
 def test_bad_configuration_fails_calls_and_unsupported_security_fails_at_once(target):

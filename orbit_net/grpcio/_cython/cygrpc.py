@@ -14,6 +14,10 @@ class _Metadatum(NamedTuple):
     value: str | bytes
 
 
+class CompositeChannelCredentials:
+    """Marks the content of channel credentials that include call credentials."""
+
+
 class ChannelArgKey:
     """The names of some channel options, as bytes."""
 

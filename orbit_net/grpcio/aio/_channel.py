@@ -61,6 +61,8 @@ class _MultiCallable(Method):
     def _start(self, request: Any, timeout: Any, metadata: Any, credentials: Any, ready: Any, compression: Any) -> Any:
         if self._channel._closing:
             raise UsageError(_CLOSED)
+        if credentials is not None and not (self._channel._local or self._channel._secure):
+            raise UsageError("Call credentials are only valid on secure channels")
         if not self._interceptors:
             return self._create(AioExchange(self, timeout, metadata, credentials, ready, compression), request)
         details = _interceptor.ClientCallDetails(
@@ -171,7 +173,7 @@ class Channel(base.Channel, CallMaker):
         native: The native channel.
         create: Creates another one. None if the application has opened ``native``.
         interceptors: Each is added to the list for the first kind that it implements, as in grpcio.
-        local: Whether call credentials are allowed without TLS.
+        security: The content of the channel's credentials. None for a wrapped channel.
     """
 
     _closing = True  # for __del__, if __init__ raises
@@ -181,8 +183,7 @@ class Channel(base.Channel, CallMaker):
         native: client.Channel,
         create: Callable[[], client.Channel] | None,
         interceptors: Sequence[ClientInterceptor] | None,
-        *,
-        local: bool = False,
+        security: Security | None = None,
     ) -> None:
         self._unary_unary_interceptors: list[Any] = []
         self._unary_stream_interceptors: list[Any] = []
@@ -192,7 +193,8 @@ class Channel(base.Channel, CallMaker):
             self._add_interceptor(interceptor)
         self._native = native
         self._create = create
-        self._local = local
+        self._local = security is not None and security.local is not None
+        self._secure = native.secure if security is None else security.tls is not None
         self._backend: Backend | None = None
         self._schedule: Callable[..., object] | None = None
         self._calls: set[AioExchange | InterceptedCall] = set()
@@ -222,7 +224,7 @@ class Channel(base.Channel, CallMaker):
         self._backend, self._schedule = current_backend(), loop_caller()
         if self._create is not None:
             if backend is not None:
-                self._native, self._connecting = self._create(), None
+                self._native = self._create()
             Context().run(self._native.open_nowait)  # its tasks must not keep the first call's context variables
         return self._native
 
@@ -241,7 +243,12 @@ class Channel(base.Channel, CallMaker):
         """Create a native call, like :meth:`orbit_net.client.Channel.request`. Native stubs use this."""
         if self._closing:
             raise UsageError(_CLOSED)
-        return self._open().request(*args, **options)
+        call = self._open().request(*args, **options)
+        call.on_end(self._keep_alive)
+        return call
+
+    def _keep_alive(self, *_: object) -> None:
+        """As a hook of a native call, keep this channel from being collected and closed during that call."""
 
     def unary_unary(
         self,
@@ -350,7 +357,7 @@ class Channel(base.Channel, CallMaker):
 
 def _channel(target: str, security: Security, options: Any, compression: Any, interceptors: Any) -> Channel:
     create = channel_factory(target, security, options, compression, _USER_AGENT)
-    return Channel(create(), create, interceptors, local=security.local is not None)
+    return Channel(create(), create, interceptors, security)
 
 
 def insecure_channel(

@@ -369,11 +369,11 @@ class _StreamRequest(InterceptedCall):
         if self._half_closed:
             raise invalid_state(HALF_CLOSED)
         self._task.start()
+        while self._written:
+            await self._moved.wait()
+            self._check_open()
         self._written.append(request)
         self._moved.set()
-        while self._written:
-            self._check_open()
-            await self._moved.wait()
 
     async def done_writing(self) -> None:
         if self._written is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -57,7 +58,8 @@ class Background:
             self._task = loop.create_task(work())
         else:
             self._scope = anyio.CancelScope()
-            self._task = spawner(loop)(_run_in, self._scope, work)
+            with suppress(RuntimeError):  # trio's main task has ended, so nothing waits for this one
+                self._task = spawner(loop)(_run_in, self._scope, work)
 
     def cancel(self) -> None:
         """Cancel the task. On asyncio this is a native cancellation, as the application's code in it expects."""
