@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from .frontend.tree import File
     from .model import Module
 
-__all__ = ["descriptors_name", "descriptors_source"]
+__all__ = ["bytes_literals", "descriptors_name", "descriptors_source"]
 
 
 _WIDTH = LINE_LENGTH - len('    b"",')
@@ -52,12 +52,12 @@ def _title(package: str) -> str:
 def _entry(file: File) -> Iterator[str]:
     yield f"    # {file.name}"
     # Two thirds of the bytes, and nobody asks a server for its comments.
-    *lines, last = _literals(serialize(file, source_info=False))
+    *lines, last = bytes_literals(serialize(file, source_info=False))
     yield from (f"    {line}" for line in lines)
     yield f"    {last},"
 
 
-def _literals(data: bytes) -> list[str]:
+def bytes_literals(data: bytes) -> list[str]:
     """Return bytes literals, to be written below each other, that are ``data`` together."""
     text, start, lines = data.decode("latin-1").translate(_ESCAPES), 0, []
     while line := _WHOLE_ESCAPES.match(text, start, start + _WIDTH):

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import ModuleType
 
-__all__ = ["load_protos"]
+__all__ = ["import_sources", "load_protos"]
 
 _lock = fork_safe_lock()
 
@@ -47,15 +47,19 @@ def load_protos(
     """
     generated = compile_protos(_paths(files), list(map(Path, _paths(proto_paths))), module=module)
     package = f"orbit_net_protos_{hashlib.sha256(repr(generated).encode()).hexdigest()[:16]}"
-    importer = _Importer({f"{package}/{path}": text for path, text in generated.items() if path.endswith(".py")})
+    import_sources({f"{package}/{path}": text for path, text in generated.items() if path.endswith(".py")})
+    return sys.modules[package]
+
+
+def import_sources(sources: Mapping[str, str], modules: Iterable[str] | None = None) -> list[ModuleType]:
+    """Import ``modules``, by default all of ``sources``. A module that no other finder has is taken from there."""
+    importer = _Importer(sources)
     with _lock:
         sys.meta_path.append(importer)
         try:
-            for name in importer.paths:
-                importlib.import_module(name)
+            return [importlib.import_module(name) for name in modules or importer.paths]
         finally:
             sys.meta_path.remove(importer)
-    return sys.modules[package]
 
 
 def _paths(given: str | os.PathLike[str] | Iterable[str | os.PathLike[str]]) -> list[str]:

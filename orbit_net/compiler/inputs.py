@@ -15,7 +15,7 @@ from .errors import CompileError, Mistake
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-__all__ = ["Inputs", "check_name", "find_inputs"]
+__all__ = ["Inputs", "check_name", "files_below", "find_inputs"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ def _expand(given: str, proto_paths: Sequence[Path], folders: list[Path]) -> Ite
         return
     if path.is_dir():
         folders.append(path)
-        yield from _protos_below(path)
+        yield from files_below(path, (".proto",))
     elif path.is_file():
         yield path
     elif below := next((root / path for root in proto_paths if (root / path).exists()), None):
@@ -91,11 +91,12 @@ def _reason(given: str) -> str:
     return "matches no .proto file" if glob.has_magic(given) else "is no file, neither here nor below a proto path"
 
 
-def _protos_below(folder: Path) -> Iterator[Path]:
+def files_below(folder: Path, suffixes: tuple[str, ...]) -> Iterator[Path]:
+    """Yield the project's own files below a folder that have one of the suffixes."""
     for directory, names, files in os.walk(folder):
         # Neither .git, nor what package managers have installed beside one's own protos.
         names[:] = sorted(name for name in names if not _is_foreign(Path(directory, name)))
-        yield from (Path(directory, file) for file in sorted(files) if file.endswith(".proto"))
+        yield from (Path(directory, file) for file in sorted(files) if file.endswith(suffixes))
 
 
 def _is_foreign(folder: Path) -> bool:

@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .errors import CompileError, Mistake
-from .marker import PLAIN_PACKAGE, is_generated, sources_of
+from .grpcio_style.names import module_path
+from .inputs import files_below
+from .marker import GRPCIO_MARK, PLAIN_PACKAGE, is_from_grpcio_tools, is_generated, sources_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -36,7 +38,7 @@ def changed_files(files: Mapping[str, str], directory: Path, *, prune: bool = Fa
             raise CompileError(f"{name!r} would be written outside {directory}")
     found = {name: _text(directory / name) for name in files}
     changed = {name for name, text in found.items() if text != files[name] and not _serves(text, files[name])}
-    lost = [name for name in sorted(changed) if found[name] and not is_generated(found[name] or "")]
+    lost = [name for name in sorted(changed) if not _is_replaceable(name, found[name], files[name])]
     if lost:
         text = "is not generated and would be overwritten; move it, or choose another folder for the output"
         raise CompileError(*(Mistake(text, str(directory / name)) for name in lost))
@@ -48,7 +50,9 @@ def stale_files(files: Mapping[str, str], directory: Path) -> list[str]:
 
     They come from deleted protos or from another run. Hand-written files and nested output directories are ignored.
     """
-    return sorted(name for name in _generated(directory, directory) if name not in files)
+    is_grpcio_style = any(text.startswith(GRPCIO_MARK) for text in files.values())
+    found = _generated_in_grpcio_style(directory) if is_grpcio_style else _generated(directory, directory)
+    return sorted(name for name in found if name not in files)
 
 
 def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
@@ -84,6 +88,10 @@ def write(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> 
     return changed
 
 
+def _is_replaceable(name: str, found: str | None, wanted: str) -> bool:
+    return not found or is_generated(found) or (wanted.startswith(GRPCIO_MARK) and is_from_grpcio_tools(name, found))
+
+
 def _serves(found: str | None, wanted: str) -> bool:
     """Whether somebody's own ``__init__.py``, which makes a package as well, stands where we want an empty one."""
     return found is not None and wanted == PLAIN_PACKAGE and not is_generated(found)
@@ -107,7 +115,17 @@ def _generated(folder: Path, top: Path) -> Iterator[str]:
 
 
 def _is_generated(path: Path) -> bool:
-    return is_generated(_text(path) or "")
+    text = _text(path) or ""
+    return is_generated(text) and not text.startswith(GRPCIO_MARK)
+
+
+def _generated_in_grpcio_style(top: Path) -> Iterator[str]:
+    """Yield the files in that style that lie where a run with the output folder ``top`` puts them."""
+    for path in files_below(top, ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py")):
+        name, text = path.relative_to(top).as_posix(), "" if path.is_symlink() else _text(path) or ""
+        proto = text.removeprefix(GRPCIO_MARK).partition("\n")[0]
+        if text.startswith(GRPCIO_MARK) and name.removeprefix(module_path(proto)) in (".py", ".pyi", "_grpc.py"):
+            yield name
 
 
 def _remove_empty(folder: Path, top: Path) -> None:

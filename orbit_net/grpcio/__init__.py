@@ -51,6 +51,7 @@ from orbit_net.grpcio._interfaces import (
     UnaryUnaryMultiCallable,
 )
 from orbit_net.grpcio._ready_future import channel_ready_future
+from orbit_net.grpcio._runtime_protos import protos, protos_and_services, services
 from orbit_net.grpcio._server import server
 from orbit_net.grpcio._server_credentials import (
     alts_server_credentials,
@@ -128,8 +129,11 @@ __all__ = [
     "local_server_credentials",
     "metadata_call_credentials",
     "method_handlers_generic_handler",
+    "protos",
+    "protos_and_services",
     "secure_channel",
     "server",
+    "services",
     "ssl_channel_credentials",
     "ssl_server_certificate_configuration",
     "ssl_server_credentials",

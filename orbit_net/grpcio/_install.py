@@ -9,8 +9,6 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
-from orbit_net.grpcio._types import public
-
 if TYPE_CHECKING:
     from types import ModuleType
 
@@ -43,7 +41,6 @@ class _Aliases:
         sys.modules[module.__name__] = import_module(_ADAPTER + module.__name__.removeprefix("grpc"))
 
 
-@public
 def install() -> None:
     """Make ``import grpc`` import this package, in this process. Calling it again has no effect.
 

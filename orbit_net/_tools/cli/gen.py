@@ -27,6 +27,7 @@ examples:
   orbit-net gen --out generated protos            from generated.greeter import Hello
   orbit-net gen --out generated --on-path protos  from greeter import Hello
   orbit-net gen --out generated --check protos    in CI: fails if the output is out of date
+  orbit-net gen --style grpcio --out . protos     import greeter_pb2, greeter_pb2_grpc
 
 The output of one run is complete in itself: give all protos at once.
 """
@@ -51,6 +52,12 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         "single files the current one)",
     )
     parser.add_argument("--out", type=_folder, required=True, metavar="DIR", help="where the Python files go")
+    parser.add_argument(
+        "--style",
+        choices=("native", "grpcio"),
+        default="native",
+        help="grpcio: write _pb2.py, _pb2.pyi and _pb2_grpc.py as grpcio-tools does; implies --on-path",
+    )
     parser.add_argument(
         "--on-path",
         action="store_true",
@@ -80,14 +87,20 @@ def run(options: argparse.Namespace) -> int:
     try:
         # The compiler is an extra, and no other subcommand needs it.
         from orbit_net.compiler import CompileError, compile_protos  # noqa: PLC0415
+        from orbit_net.compiler.grpcio_style import build as grpcio_style  # noqa: PLC0415
     except ModuleNotFoundError as error:
         return _report([f"orbit-net gen: {error.name} is missing: {install_command('compiler')}"])
     name = Path(os.path.abspath(options.out)).name
-    if not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
+    if options.style == "grpcio" and options.module != "services":
+        return _report(["orbit-net gen: --module does not apply to --style grpcio"])
+    if options.style == "native" and not options.on_path and (not name.isidentifier() or keyword.iskeyword(name)):
         text = f"Python cannot import a package called {name!r}; choose another --out, or add --on-path"
         return _report([f"orbit-net gen: {text}"])
     try:
-        files = compile_protos(options.protos, options.proto_path, module=options.module, on_path=options.on_path)
+        if options.style == "grpcio":
+            files = grpcio_style.compile_protos(options.protos, options.proto_path)
+        else:
+            files = compile_protos(options.protos, options.proto_path, module=options.module, on_path=options.on_path)
         return _check(files, options) if options.check else _write(files, options)
     except CompileError as error:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)

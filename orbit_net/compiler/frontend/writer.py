@@ -22,17 +22,18 @@ N = TypeVar("N", bound=Node)
 _VISIBILITIES: Final = {"local": 1, "export": 2}
 
 
-def serialize(file: File, *, source_info: bool = True) -> bytes:
+def serialize(file: File, *, source_info: bool = True, default_json_names: bool = True) -> bytes:
     """Return the descriptor. Its ``SourceCodeInfo`` has the package, and each declaration and its name."""
     if file.serialized is None:
-        return _Writer(file, source_info).file()
+        return _Writer(file, source_info, default_json_names).file()
     return file.serialized if source_info else without_field(file.serialized, SOURCE_CODE_INFO)
 
 
 class _Writer:
     """Each method takes a declaration and its path in ``SourceCodeInfo``, already encoded."""
 
-    def __init__(self, file: File, source_info: bool) -> None:
+    def __init__(self, file: File, source_info: bool, default_json_names: bool) -> None:
+        self._default_json_names = default_json_names
         self._source_info = source_info
         self._file = file
         self._locations: list[bytes] = []
@@ -83,6 +84,7 @@ class _Writer:
         return b"".join(parts)
 
     def _field(self, field: Field, _: bytes) -> bytes:
+        json_name = camel_case(field.name) if field.json_name is None and self._default_json_names else field.json_name
         parts = [
             delimited(2, f".{field.extended.full_name}") if field.extended else b"",
             number(3, field.number),
@@ -92,7 +94,7 @@ class _Writer:
             b"" if field.default is None else delimited(7, field.default),
             _options(8, field),
             number(9, field.oneof.index) if field.oneof else b"",
-            delimited(10, camel_case(field.name) if field.json_name is None else field.json_name),
+            b"" if json_name is None else delimited(10, json_name),
             number(17, True) if field.proto3_optional else b"",
         ]
         return b"".join(parts)
