@@ -6,7 +6,7 @@ import logging
 import threading
 from contextlib import suppress
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 from grpclib.exceptions import GRPCError
 
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.server")
 
-_MAX_POSTED: Final = 65_536
-"""Bytes of responses that a thread may queue for the event loop before it waits for them to be sent."""
+_MAX_BATCH: Final = 65_536
+"""Bytes of messages that pass between a thread and the event loop before the thread waits for the loop again."""
 _MESSAGE_COST: Final = 1_024
 """Added to the size of each, which bounds their number."""
 _IDENTITY_KEYS: Final = ("x509_subject_alternative_name", "x509_common_name")
@@ -191,12 +191,12 @@ class ThreadContext(BaseContext, ServicerContext):
     """
 
     _ending = _aborted = _cancelled = _headers_sent = _started = False
-    _first: bytes | None = None
-    """A request that was received before the thread started."""
     _posted = 0
 
-    def __init__(self, call: ServerStream[Any, Any]) -> None:
+    def __init__(self, call: ServerStream[Any, Any], first: bytes | None) -> None:
         self._call = call
+        self._requests = [] if first is None else [first]
+        """Requests that were received and not yet read, the next one last."""
         self._thread = HandlerThread(call)
         self._lock = threading.Lock()
         self._callbacks: list[Callable[[], object]] | None = []
@@ -312,16 +312,15 @@ class ThreadContext(BaseContext, ServicerContext):
         self._thread.finish(outcome)
 
     def _receive(self) -> bytes | None:
-        data, self._first = self._first, None
         if not self.is_active():
             raise _CallEndedError
-        if data is not None:
-            return data
-        try:
-            return cast("bytes | None", self._thread.receive())
-        except GRPCError as error:
-            self._end((error.status, error.message))
-            raise _CallEndedError from None
+        if not self._requests:
+            try:
+                self._requests = self._thread.receive(self._receive_batch)
+            except GRPCError as error:
+                self._end((error.status, error.message))
+                raise _CallEndedError from None
+        return self._requests.pop() if self._requests else None
 
     def _deserialize(self, data: bytes, deserializer: Callable[[bytes], Any] | None) -> Any:
         try:
@@ -375,7 +374,7 @@ class ThreadContext(BaseContext, ServicerContext):
             raise _CallEndedError
         compress, self._compress_next, self._headers_sent = self._compress_next, True, True
         self._posted += len(data) + _MESSAGE_COST
-        if self._posted < _MAX_POSTED or self._thread.on_loop:
+        if self._posted < _MAX_BATCH or self._thread.on_loop:
             self._thread.post(self._send_message, data, compress)
             return
         self._posted = 0
@@ -386,6 +385,16 @@ class ThreadContext(BaseContext, ServicerContext):
             raise _CallEndedError from None
 
     # --- on the event loop ---
+
+    async def _receive_batch(self) -> list[bytes]:
+        """Wait for a request, and take along others that have arrived, which saves a thread switch for each."""
+        batch, size = [], 0
+        while (data := await self._call.recv_message()) is not None:
+            batch.append(data)
+            size += len(data) + _MESSAGE_COST
+            if size >= _MAX_BATCH or not self._call._stream.inbox:
+                break
+        return batch[::-1]
 
     async def _conclude(self, status: Status, details: str | None, data: bytes | None = None) -> None:
         if data is not None and not self._call._finished:

@@ -143,8 +143,7 @@ class Servicers(BaseServicers):
         try:
             # A single request is awaited here, so that a slow client holds no thread.
             first = None if handler.request_streaming else await call.recv_message()
-            context = ThreadContext(call)
-            context._first = first
+            context = ThreadContext(call, first)
             work = partial(self._work, context, None if intercept else handler)
             if variables is not None:
                 work = partial(variables.run, work)

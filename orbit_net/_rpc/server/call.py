@@ -314,7 +314,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         return self
 
     def __next__(self) -> Request:
-        message: Request | None = self._blocking().receive()
+        message = self._blocking().receive(self.recv_message)
         if message is None:
             raise StopIteration
         return message

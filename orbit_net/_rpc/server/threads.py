@@ -8,7 +8,7 @@ import threading
 import time
 from collections import deque
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from grpclib.exceptions import GRPCError
 
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.server.call import ServerStream
+
+Result = TypeVar("Result")
 
 _log: Final = logging.getLogger("orbit_net.server")
 
@@ -161,11 +163,11 @@ class HandlerThread:
         if wakeup is not None:
             wakeup.set()
 
-    def _start_receiving(self, reply: _Reply) -> None:
+    def _start_receiving(self, operation: Callable[[], Awaitable[Any]], reply: _Reply) -> None:
         if self._open is not None:
-            call, context = self._open
+            _, context = self._open
             # Releasing the stream ends the task.
-            reply.task = context.run(self._backend.spawn, self._perform, call.recv_message, (), reply)
+            reply.task = context.run(self._backend.spawn, self._perform, operation, (), reply)
 
     # --- called by other threads ---
 
@@ -203,11 +205,12 @@ class HandlerThread:
         self._enqueue(operation, arguments, reply)
         self._wait(reply)
 
-    def receive(self) -> Any:
-        """Return the next request, or None after the last."""
+    def receive(self, operation: Callable[[], Awaitable[Result]]) -> Result:
+        """Await a receiving operation on the event loop, and return its result or raise its exception."""
         reply = self._new_reply()
-        self._schedule(self._start_receiving, reply)
-        return self._wait(reply)
+        self._schedule(self._start_receiving, operation, reply)
+        result: Result = self._wait(reply)
+        return result
 
     def wait_ended(self, timeout: float | None) -> bool:
         """Wait until the call has ended. Return False if ``timeout`` seconds passed first."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.server.call import ServerStream
     from orbit_net.grpcio import _interfaces
+    from orbit_net.grpcio._types import Compression
 
 _log: Final = logging.getLogger("orbit_net.server")
 
@@ -144,6 +145,12 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
         """Set the status code with which the call will end."""
         self._code = _code_of(code)
 
+    def set_compression(self, compression: Compression) -> None:
+        """Set the compression of the responses. Raises :class:`RuntimeError` once the headers are sent."""
+        if self._call.headers_sent:
+            raise RuntimeError("cannot set the compression: the initial metadata was already sent")
+        self._compression = compression
+
     def details(self) -> str:
         """Return the status message set so far."""
         return self._details or ""
@@ -162,7 +169,7 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
         return None if deadline is None else deadline.time_remaining()
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
-        """Call ``callback(context)`` on the event loop when the handler has ended."""
+        """Call ``callback(context)`` on the event loop when the handler has ended. One that raises skips the rest."""
         self._callbacks = (*self._callbacks, callback)
 
     def cancelled(self) -> bool:
@@ -172,6 +179,11 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
     def done(self) -> bool:
         """Return whether the call has ended."""
         return self._closed or self._call._finished
+
+    def _run_callbacks(self) -> None:
+        callbacks, self._callbacks = self._callbacks, ()
+        for callback in callbacks:
+            callback(self)
 
 
 class MigrationContext(ThreadContext):

@@ -109,8 +109,7 @@ class Servicers(BaseServicers):
             context._closed = True
             await cancellation.block.leave()
             if context._callbacks:
-                callbacks, context._callbacks = context._callbacks, ()
-                run_callbacks([partial(callback, context) for callback in callbacks], call.method)
+                run_callbacks([context._run_callbacks], call.method)
 
     async def _run(self, call: ServerStream[Any, Any], context: AsyncContext) -> None:
         handler = None if self._interceptors else self._table.fixed.get(call.method)
@@ -147,8 +146,7 @@ class Servicers(BaseServicers):
         context = None
         try:
             first = None if handler.request_streaming else await call.recv_message()
-            context = MigrationContext(call)
-            context._first = first
+            context = MigrationContext(call, first)
             await context._conclude(*await context._thread.run(partial(context._run, handler), self._executor))
         except GRPCError as error:
             await AsyncContext(call)._send_status(error.status, error.message)
