@@ -10,6 +10,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from orbit_net._rpc.client.config.method_table import USER_AGENT
+from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, KeepaliveSettings, RetrySettings, ServiceConfig
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
@@ -19,6 +20,7 @@ from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+    from ssl import SSLContext
 
     from orbit_net._rpc.transport.connection import Connection
     from orbit_net.client import Balancing
@@ -28,6 +30,15 @@ _log = logging.getLogger("orbit_net.grpcio")
 
 _INT_MAX: Final = 2**31 - 1
 """grpcio's value for "never" and "no limit"."""
+
+
+class _Tls(Credentials):
+    """Like grpcio, matches the common name of a server's certificate that has no DNS names."""
+
+    def _build(self) -> SSLContext:
+        context = super()._build()
+        context.hostname_checks_common_name = True
+        return context
 
 
 def _size(value: int) -> int:
@@ -190,7 +201,7 @@ def channel_factory(
 
     def create() -> Channel:
         try:
-            return make(tls=None if security.tls is None else security.tls(server_name=server_name))
+            return make(tls=None if security.tls is None else _Tls.for_client(security.tls(server_name=server_name)))
         except ConfigurationError as error:
             return _failing_channel(Status.UNAVAILABLE, error)
 

@@ -44,8 +44,8 @@ class _Server(BaseServer, Server):
     _thread: LoopThread | None = None
 
     def __init__(self, *arguments: Any) -> None:
-        self._lock = threading.Lock()
-        self._stopping = False
+        self._lock = threading.RLock()  # a signal handler may call stop()
+        self._stops: list[threading.Event] = []
         self._terminated = threading.Event()
         super().__init__(*arguments)
 
@@ -65,7 +65,7 @@ class _Server(BaseServer, Server):
         await self._listen()
 
     def _port_added(self) -> None:
-        if self._stopping:
+        if self._stops:
             self._release_ports()
         elif self._thread is not None:
             Context().run(self._thread.run, self._listen)
@@ -75,51 +75,57 @@ class _Server(BaseServer, Server):
         with self._lock:
             thread = self._thread
             self._release_ports()
-        if thread is None:
-            never_started = threading.Event()
-            never_started.set()
-            return never_started
-        if self._begin_stop(thread, grace) and not thread.is_current:
-            with suppress(ConfigurationError):
-                thread.run(_until_rejecting, self._native, self._terminated)
-        return self._terminated
+        stopped = self._begin_stop(thread, grace)
+        if thread is not None and not stopped.is_set():
+            with suppress(ConfigurationError):  # in the loop's own thread, or at exit
+                thread.run(_until_rejecting, self._native, stopped)
+        return stopped
 
-    def _begin_stop(self, thread: LoopThread, grace: float | None) -> bool:
-        """Start the shutdown in the background. Return False if there is nothing left to stop."""
-        self._stopping = True
-        if not self._terminated.is_set():
-            stopping = Operation(_stop, (thread, self._native, grace, self._terminated), thread.threads)
-            try:
-                thread.call_soon(thread._start, stopping)
-            except ConfigurationError:  # the program is exiting, or this is a forked child
-                self._terminated.set()
-        return not self._terminated.is_set()
+    def _begin_stop(self, thread: LoopThread | None, grace: float | None) -> threading.Event:
+        """Start the shutdown in the background, and return the event of its end."""
+        # A new event: a signal handler may wait for it while the interrupted wait_for_termination() holds its own.
+        stopped = threading.Event()
+        if thread is None or self._terminated.is_set():
+            stopped.set()
+            return stopped
+        self._stops.append(stopped)
+        events = stopped, self._terminated
+        try:
+            # Not begin(), which refuses the loop's own thread: the garbage collector may run there.
+            thread.call_soon(thread._start, Operation(_stop, (thread, self._native, grace, events), thread.threads))
+        except ConfigurationError:  # the program is exiting, or this is a forked child
+            for event in events:
+                event.set()
+        return stopped
 
     def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return True if ``timeout`` expired first."""
         deadline = float("inf") if timeout is None else time.monotonic() + timeout
         while not self._terminated.wait(min(_WAIT_SLICE, max(0.0, deadline - time.monotonic()))):
             if time.monotonic() >= deadline:
-                return True
+                return not any(event.is_set() for event in self._stops)
         return False
 
     def __del__(self) -> None:
         self._release_ports()
-        if self._thread is not None and not self._stopping:
+        if self._thread is not None and not self._stops:
             self._begin_stop(self._thread, None)
 
 
-async def _stop(thread: LoopThread, native: NativeServer, grace: float | None, terminated: threading.Event) -> None:
+async def _stop(
+    thread: LoopThread, native: NativeServer, grace: float | None, events: Sequence[threading.Event]
+) -> None:
     try:
         await shut_down(native, grace)
     finally:
         thread.forget(native)
-        terminated.set()
+        for event in events:
+            event.set()
 
 
-async def _until_rejecting(native: NativeServer, terminated: threading.Event) -> None:
+async def _until_rejecting(native: NativeServer, stopped: threading.Event) -> None:
     """Wait until a stopping server has closed its ports, so that no call that starts after ``stop()`` is served."""
-    while native._acceptor.listening and not terminated.is_set():  # noqa: ASYNC110 - a few iterations of the loop
+    while native._acceptor.listening and not stopped.is_set():  # noqa: ASYNC110 - a few iterations of the loop
         await anyio.sleep(0.001)
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
 
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.transport.address import TcpAddress, parse_target
@@ -22,6 +24,25 @@ if TYPE_CHECKING:
     from orbit_net.grpcio._types import Compression, ServerCredentials
 
 
+_CLEANUP_GRACE: Final = 2.0
+"""Seconds that cancelled handlers get for their cleanup when a server stops."""
+
+
+class _Native(Server):
+    """The native server behind the adapter's."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__([], **options)
+        self._custom_codec = True  # a servicer may use any content subtype
+
+    async def _finish(self) -> None:
+        await super()._finish()
+        # Async handlers are cancelled once and may still await. Closing the tasks would cancel every await.
+        with anyio.move_on_after(_CLEANUP_GRACE):
+            while self._handler_pool is not None and self._handler_pool.busy:  # noqa: ASYNC110 - only at shutdown
+                await anyio.sleep(0.005)
+
+
 class BaseServer:
     """A native server whose router is a set of servicers. Ports are bound at once, and served from the start on."""
 
@@ -38,8 +59,7 @@ class BaseServer:
         self._reuse_port = reuses_port(named)
         self._servicers = servicers
         settings = settings_of(named, compression)
-        self._native = Server([], settings=settings, executor=servicers._executor, router=servicers.route)
-        self._native._custom_codec = True  # a servicer may use any content subtype
+        self._native = _Native(settings=settings, executor=servicers._executor, router=servicers.route)
         self._listed: set[str] = set()
         self.add_generic_rpc_handlers(handlers or ())
 

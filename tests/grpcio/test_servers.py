@@ -154,7 +154,7 @@ async def test_cancelled_async_handler_cleans_up_and_leaves_its_task_usable(anyi
             await anyio.sleep_forever()
         finally:
             with anyio.CancelScope(shield=anyio_backend_name == "trio"):
-                await anyio.sleep(0.001)
+                await anyio.sleep(0.02)
             if context.cancelled():
                 cleaned.set()
 
@@ -162,13 +162,19 @@ async def test_cancelled_async_handler_cleans_up_and_leaves_its_task_usable(anyi
         await anyio.sleep(0.001)
         return request
 
-    async with serving(echo(Chat=chat, Unary=unary), aio=True) as (_, stub):
+    async with serving(echo(Chat=chat, Unary=unary), aio=True) as (server, stub):
         async with stub.chat() as call:
             await call.recv_message()
             await call.cancel()
         await cleaned.wait()
         assert await stub.unary(b"a") == b"a"
-    assert not caplog.records
+        cleaned = anyio.Event()
+        async with stub.chat() as call:
+            await call.recv_message()
+            await server.stop(None)
+            assert cleaned.is_set()
+            assert (await failure_of(call.recv_message()))[0] is Status.UNAVAILABLE
+    assert not [record for record in caplog.records if record.name == "orbit_net.server"]
 
 
 @both_servers
@@ -336,6 +342,23 @@ async def test_certificate_is_chosen_by_name_and_replaced_by_the_fetcher():
         fetched.append(configuration("c.test"))
         assert await call("c.test") == b"ssl client.test"
         assert (await failure_of(call("a.test")))[0] is Status.UNAVAILABLE
+
+
+async def test_channel_matches_the_common_name_of_a_certificate_without_dns_names():
+    authority = Authority()
+    pair = authority.issue("old.test", hosts=None)
+    credentials = grpc.ssl_server_credentials([(pair.key_pem(), pair.chain)])
+
+    async def call(name):
+        options = [("grpc.ssl_target_name_override", name)]
+        async with grpc.aio.secure_channel(
+            server.target, grpc.ssl_channel_credentials(authority.pem), options
+        ) as channel:
+            return await channel.unary_unary("/test.Echo/Unary")(b"").code()
+
+    async with serving(PLAIN, aio=True, credentials=credentials) as (server, _):
+        assert await call("old.test") is grpc.StatusCode.OK
+        assert await call("other.test") is grpc.StatusCode.UNAVAILABLE
 
 
 async def test_local_credentials_admit_only_their_kind_of_connection():

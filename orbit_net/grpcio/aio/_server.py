@@ -97,10 +97,9 @@ class Servicers(BaseServicers):
         try:
             await self._run(call, context)
         except BaseException as error:
-            if isinstance(error, anyio.get_cancelled_exc_class()) and not cancellation.requested:
+            if not (cancellation.requested and isinstance(error, anyio.get_cancelled_exc_class())):
                 if is_loop_shutdown(error):
                     raise
-            elif not isinstance(error, Exception | anyio.get_cancelled_exc_class()):
                 reraise_fatal(error)
             await _fail(context, error)
         finally:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net.client import Channel, RawMetadata
+from orbit_net.client import Channel, RawMetadata, RawPath
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.server import BoundAddress, Server, ServerSettings, current_call
 from orbit_net.status import Status
@@ -52,6 +52,21 @@ async def test_added_service_answers_on_a_connection_that_was_rejected_before(hi
             assert await stub.unary(b"a") == b"a"
         with pytest.raises(ConfigurationError, match="two services handle"):
             server.add_service(Echo())
+
+
+async def test_any_path_is_routed_and_an_ok_status_carries_a_message():
+    async def handle(call):
+        await call.send_message(call.method.encode())
+        await call.send_trailing_metadata(status_message="fine")
+
+    handler = Handler(handle, Cardinality.UNARY_UNARY, bytes, bytes)
+    async with Server([], codec=RawCodec(), router=lambda _: handler) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel:
+            async with channel.request(RawPath("no-slash"), Cardinality.UNARY_UNARY, bytes, bytes) as call:
+                await call.send_message(b"", end=True)
+                assert await call.recv_message() == b"no-slash"
+            assert call.status_message == "fine"
 
 
 async def test_raw_metadata_has_reserved_keys():
