@@ -1,6 +1,7 @@
 """The aio client on asyncio and trio, against a native server."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 
 import anyio
@@ -11,6 +12,7 @@ from orbit_net import grpcio as grpc
 from orbit_net import sync
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.grpcio import aio
+from orbit_net.observe import CallEnded, observe
 from orbit_net.status import Status
 from support.echo import Echo, RawCodec, running
 
@@ -170,6 +172,28 @@ async def test_call_credentials_need_a_secure_channel():
     async with connected() as (_, channel):
         with pytest.raises(aio.UsageError, match="secure channels"):
             channel.unary_unary(UNARY)(b"", credentials=grpc.access_token_call_credentials("t"))
+
+
+async def test_calls_are_balanced_retried_and_observed():
+    class Unavailable(Echo):
+        async def unary(self, request):
+            raise GRPCError(Status.UNAVAILABLE)
+
+    retry = {"maxAttempts": 2, "initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1}
+    config = {"methodConfig": [{"name": [{}], "retryPolicy": retry | {"retryableStatusCodes": ["UNAVAILABLE"]}}]}
+    options = [("grpc.lb_policy_name", "round_robin"), ("grpc.service_config", json.dumps(config))]
+    events = []
+    async with running(Unavailable()) as (_, bad, _), running() as (_, good, _):
+        async with aio.insecure_channel(f"ipv4:{bad.target},{good.target}", options) as channel:
+            unary = channel.unary_unary(UNARY)
+            await channel.channel_ready()
+            while not all(subchannel.connection for subchannel in channel._native.transport.subchannels):
+                await anyio.lowlevel.checkpoint()
+            with observe(events.append, CallEnded):
+                assert [await unary(b"a") for _ in range(2)] == [b"a", b"a"]
+    endings = [(event.side, event.status) for event in events]
+    assert [status for side, status in endings if side == "client"] == [Status.OK] * 2
+    assert ("server", Status.UNAVAILABLE) in endings
 
 
 async def test_wrapped_channel_carries_both_kinds_of_stub():
