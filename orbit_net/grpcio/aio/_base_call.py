@@ -69,7 +69,8 @@ class Call(RpcContext):
 
 
 @public
-class UnaryUnaryCall(Call, Generic[RequestType, ResponseType]):
+# Generic comes first, as in grpcio: google-api-core derives classes that depend on this order.
+class UnaryUnaryCall(Generic[RequestType, ResponseType], Call):
     """A call with one request and one response."""
 
     @abstractmethod
@@ -78,7 +79,7 @@ class UnaryUnaryCall(Call, Generic[RequestType, ResponseType]):
 
 
 @public
-class UnaryStreamCall(Call, Generic[RequestType, ResponseType]):
+class UnaryStreamCall(Generic[RequestType, ResponseType], Call):
     """A call with one request and a stream of responses."""
 
     @abstractmethod
@@ -91,7 +92,7 @@ class UnaryStreamCall(Call, Generic[RequestType, ResponseType]):
 
 
 @public
-class StreamUnaryCall(Call, Generic[RequestType, ResponseType]):
+class StreamUnaryCall(Generic[RequestType, ResponseType], Call):
     """A call with a stream of requests and one response."""
 
     @abstractmethod
@@ -108,7 +109,7 @@ class StreamUnaryCall(Call, Generic[RequestType, ResponseType]):
 
 
 @public
-class StreamStreamCall(Call, Generic[RequestType, ResponseType]):
+class StreamStreamCall(Generic[RequestType, ResponseType], Call):
     """A call with a stream of requests and a stream of responses."""
 
     @abstractmethod
