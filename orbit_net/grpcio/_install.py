@@ -9,6 +9,8 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
+from orbit_net.grpcio._common import unsupported
+
 if TYPE_CHECKING:
     from types import ModuleType
 
@@ -37,6 +39,8 @@ class _Aliases:
 
     @staticmethod
     def exec_module(module: ModuleType) -> None:
+        if module.__name__ == "grpc.beta":
+            raise ImportError(str(unsupported("grpc.beta")), name="grpc.beta")
         # An import returns what it finds in sys.modules afterwards.
         sys.modules[module.__name__] = import_module(_ADAPTER + module.__name__.removeprefix("grpc"))
 
@@ -58,5 +62,6 @@ def install() -> None:
         )
     if _Aliases not in sys.meta_path:
         sys.meta_path.insert(0, _Aliases)
+        logging.getLogger("grpc").addHandler(logging.NullHandler())  # as grpcio does
         logging.getLogger("grpc").addHandler(logging.NullHandler())  # grpcio's logger, which programs configure
     sys.modules["grpc"] = adapter

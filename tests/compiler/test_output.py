@@ -72,7 +72,11 @@ def test_a_proto_that_is_gone(run: Run) -> None:
         assert (status, written) == (0, [])
         assert complaints == [f"{name}: stale: no proto of this run generates it; --prune removes it" for name in gone]
     assert run("--check", packages="a") == (0, [], [])
-    assert run("--check", "--prune", packages="a") == (1, [], [f"{name}: stale: no proto generates it" for name in gone])
+    assert run("--check", "--prune", packages="a") == (
+        1,
+        [],
+        [f"{name}: stale: no proto generates it" for name in gone],
+    )
     assert run("--prune", packages="a") == (0, gone, [])
     assert not Path("out/b").exists()
     assert run("--check", "--prune", packages="a") == (0, [], [])

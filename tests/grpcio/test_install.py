@@ -48,6 +48,13 @@ def test_missing_submodule_is_reported_under_its_grpc_name(without_grpc):
         import_module("grpc.nothing")
 
 
+@pytest.mark.parametrize("statement", ["import grpc.beta.implementations", "from grpc.beta import interfaces"])
+def test_beta_is_reported_as_unsupported(without_grpc, statement):
+    grpcio.install()
+    with pytest.raises(ImportError, match=r"grpc\.beta.* not supported"):
+        exec(statement, {})
+
+
 def test_install_fails_and_changes_nothing_after_another_grpc_was_imported(without_grpc):
     sys.modules["grpc"] = other = ModuleType("grpc")
     finders = list(sys.meta_path)

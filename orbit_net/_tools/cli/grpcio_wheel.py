@@ -11,7 +11,6 @@ import zipfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import orbit_net
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.application import COMMANDS
 from orbit_net._tools.cli.failure import Failure
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 _DESCRIPTION = """\
 Write a stand-in wheel for grpcio and print its path. Once it is installed, 'import grpc'
 imports orbit_net.grpcio, and pip and uv resolve packages that require grpcio.
-The wheel is for your own environments: do not publish it.
+The environment needs orbit_net too. Do not publish the wheel.
 """
 _EXAMPLES = """\
 examples:
@@ -42,15 +41,14 @@ from orbit_net.grpcio import install
 
 install()
 '''
+# It does not require orbit-net: an installer would look that name up on an index, where the package is not ours.
 _METADATA = """\
 Metadata-Version: 2.1
 Name: grpcio
 Version: {version}
 Summary: Not grpcio: a local stand-in that makes 'import grpc' import orbit_net.grpcio
 Classifier: Private :: Do Not Upload
-Requires-Dist: orbit-net>={orbit_net}
 Provides-Extra: protobuf
-Requires-Dist: orbit-net[compiler]; extra == "protobuf"
 """
 _WHEEL = "Wheel-Version: 1.0\nGenerator: orbit-net\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 
@@ -106,7 +104,7 @@ def _wheel(version: str) -> bytes:
     info = f"grpcio-{version}.dist-info"
     files = {
         "grpc/__init__.py": _PACKAGE,
-        f"{info}/METADATA": _METADATA.format(version=version, orbit_net=orbit_net.__version__),
+        f"{info}/METADATA": _METADATA.format(version=version),
         f"{info}/WHEEL": _WHEEL,
     }
     record = [f"{name},sha256={_digest(text)},{len(text.encode())}\n" for name, text in files.items()]

@@ -7,7 +7,7 @@ from copy import copy
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from orbit_net.grpcio._common import unsupported
+from orbit_net.grpcio._common import unsupported as _unsupported
 from orbit_net.grpcio._credentials import insecure_channel_credentials
 from orbit_net.grpcio._simple_stubs import stream_stream, stream_unary, unary_stream, unary_unary
 from orbit_net.grpcio.experimental import aio as aio
@@ -60,7 +60,7 @@ def experimental_api(f: Callable[..., Any]) -> Callable[..., Any]:
 
 def ssl_channel_credentials_with_custom_signer(**_: Any) -> NoReturn:
     """Raise :class:`NotImplementedError`: Python's :mod:`ssl` cannot sign with an external key."""
-    raise unsupported("TLS with a custom private key signer")
+    raise _unsupported("TLS with a custom private key signer")
 
 
 def wrap_server_method_handler(wrapper: Callable[[Any], Any], handler: Any) -> Any:
