@@ -1,4 +1,4 @@
-# Every target sets up what it needs, in pinned versions; a second call is fast. There are two environments:
+# Every target sets up what it needs, in pinned versions; a second call is fast. There are two main environments:
 #   .venv        pure wheels only (constraints.txt), for gen, demo, test, pure and build
 #   .venv-full   the same packages and the compiled ones (tests/constraints.txt), for all other targets
 .DEFAULT_GOAL := help
@@ -34,13 +34,14 @@ unexport PYTHONDONTWRITEBYTECODE
 # Nothing of a package runs while it is installed; and where there is no registry, do not try for long.
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 NODE := tests/interop/node
+ADAPTER := tests/interop/test_adapter.py
 TONIC := tests/interop/tonic
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic cargo
 
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop conformance connect-conformance docs build release lock clean
+.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance docs build release lock clean
 
 EVERYDAY := demo gen test lint types docs build clean
 describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
@@ -64,9 +65,9 @@ test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
-test-all: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run everything that make test leaves out
+test-all: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run everything that make test leaves out
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop interpreters sim-raft sim-actors invocations pure-check demos
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors invocations pure-check demos
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -165,6 +166,7 @@ pypy: .venv-full/installed ## run the tests that depend on the interpreter, and 
 	@pypy=$$(sh scripts/debian.sh pypy); case $$? in 0) ;; 69) exit 0 ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl pypy "$$pypy" && \
 	.venv-pypy/bin/pytest $(SPREAD) --assert=plain $(PYPY) && \
+	TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-pypy/bin/python $(BIN)/pytest -q $(ADAPTER) && \
 	$(PIP) --python .venv-pypy/bin/python install -q -c constraints.txt rich typer && \
 	.venv-pypy/bin/python scripts/demo.py
 
@@ -176,12 +178,19 @@ newest: .venv-full/installed ## run the unit suite on CPython 3.14: that of PATH
 freethreaded: .venv-full/installed ## run the unit suite on free-threaded CPython 3.14, GIL off: that of PATH, else conda-forge's
 	@python=$$(sh scripts/freethreaded.sh); case $$? in 0) ;; 69) $(call without,free-threaded CPython); exit ;; *) exit 1 ;; esac; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl 3.14t "$$python" && \
-	.venv-3.14t/bin/pytest -q $(SPREAD) --assert=plain $(UNIT) $(TESTS)
+	.venv-3.14t/bin/pytest -q $(SPREAD) --assert=plain $(UNIT) $(TESTS) && \
+	TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-3.14t/bin/python $(BIN)/pytest -q $(ADAPTER)
 
 interop: .venv-full/integrations node-tools ## run the tests against other gRPC implementations
 	@if $(MAKE) -s .venv-tonic/fetched 2> /dev/null; then $(MAKE) -s .venv-tonic/installed; \
 	else $(call without,tonic (needs cargo and its registry)); fi
-	$(BIN)/pytest -q $(SPREAD) tests/interop
+	$(BIN)/pytest -q $(SPREAD) tests/interop --ignore=$(ADAPTER)
+
+grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter: grpcio's own tests, SDKs, and interop with grpcio
+	$(BIN)/python scripts/grpcio_suite
+	@sh scripts/loopback_only.sh .venv-sdks/bin/pytest -q tests/sdks; status=$$?; \
+	if [ $$status = 69 ]; then $(call without,the SDK tests (need a network namespace)); else exit $$status; fi
+	$(BIN)/pytest -q $(ADAPTER)
 
 conformance: .venv-full/installed ## run the official protobuf conformance tests
 	$(BIN)/python scripts/conformance
@@ -233,6 +242,20 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 .venv-full/integrations: tests/interop/constraints.txt | .venv-full/installed
 .venv-full/frameworks .venv-full/integrations:
 	$(PIP) install -q $(PINS) -r $<
+	touch $@
+
+# Installed as a user would: with --find-links, pip prefers the stand-in wheel to grpcio.
+.venv-sdks/ready: tests/sdks/constraints.txt constraints.txt | .venv/installed
+	$(PURE)/python -m venv --clear --without-pip .venv-sdks
+	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
+	$(PURE_PIP) --python .venv-sdks/bin/python install -q --no-compile -c constraints.txt -c $< \
+		--find-links .venv-sdks/wheels --group sdks dist/*.whl
+	touch $@
+
+.venv-sdks/installed: .venv-sdks/ready .venv/installed
+	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
+	$(PURE_PIP) --python .venv-sdks/bin/python install -q --no-deps --force-reinstall dist/*.whl .venv-sdks/wheels/*.whl
+	$(PURE_PIP) --python .venv-sdks/bin/python check
 	touch $@
 
 # The tests build them too, but a first build takes longer than a test may.

@@ -50,3 +50,7 @@ if __name__ == "__main__":
     for group, path in OTHERS.items():
         head = f"# What the dependency group {group} adds to .venv-full (`make lock`).\n"
         write(path, head, pins, names(newest("dev", group)) - dev)
+    # Resolved apart, because it is an environment of its own. The stand-in wheel provides grpcio there.
+    sdks = newest("sdks")
+    head = "# What .venv-sdks adds to constraints.txt (`make lock`).\n"
+    write("tests/sdks/constraints.txt", head, sdks, names(sdks) - pure - {"grpcio"})

@@ -31,7 +31,7 @@ def generated(directory):
     assert done.returncode == 0, done.stderr
     sys.path.insert(0, str(directory))
     try:
-        yield SimpleNamespace(ours=_ours(), theirs=_theirs())
+        yield SimpleNamespace(ours=_ours(), theirs=import_theirs())
     finally:
         sys.path.remove(str(directory))
 
@@ -50,7 +50,8 @@ def _ours():
     )
 
 
-def _theirs():
+def import_theirs():
+    """Return the modules by protoc, which must be on ``sys.path``."""
     services = _merged("testing.test_pb2_grpc", "orca.service_pb2_grpc")
     return SimpleNamespace(
         m=_merged("testing.empty_pb2", "testing.messages_pb2"),

@@ -214,7 +214,11 @@ class GrpcioClient:
     def orca_per_rpc(self):
         request = self.m.SimpleRequest(orca_per_query_report=self.m.TestOrcaReport(**cases.CALL_REPORT))
         _, call = self.unary.with_call(request, timeout=cases.LONGEST)
-        assert cases.LOAD_KEY not in dict(call.trailing_metadata())  # should grpcio begin to show it, look at it
+        trailers = dict(call.trailing_metadata())
+        if grpc.__name__ == "grpc":
+            assert cases.LOAD_KEY not in trailers  # grpcio keeps the report for its balancer; the adapter shows it
+        else:
+            assert cases.reports(self.orca.OrcaLoadReport.FromString(trailers[cases.LOAD_KEY]), cases.CALL_REPORT)
 
     def orca_oob(self):
         wish = self.orca.OrcaLoadReportRequest()

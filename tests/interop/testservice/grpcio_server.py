@@ -15,7 +15,7 @@ def grpcio_server(theirs, credentials=None):
     """Give the port of a running server; ``credentials`` are grpcio's, for TLS."""
     with ThreadPoolExecutor(16) as pool:
         server = grpc.server(pool, options=[("grpc.so_reuseport", 0), RAW])
-        server.add_generic_rpc_handlers(_Service(theirs).handlers())
+        server.add_generic_rpc_handlers(Service(theirs).handlers())
         if credentials is None:
             port = server.add_insecure_port("127.0.0.1:0")
         else:
@@ -27,7 +27,7 @@ def grpcio_server(theirs, credentials=None):
             server.stop(0).wait()
 
 
-class _Service:
+class Service:
     """Both services, in the shape of grpcio's handlers. Each request is a :class:`grpcio_codec.Came`."""
 
     def __init__(self, theirs):
