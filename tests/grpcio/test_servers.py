@@ -14,6 +14,7 @@ from orbit_net import grpcio as grpc
 from orbit_net.client import Channel, TlsConfig
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.health import GrpcHealthService, HealthRegistry
+from orbit_net.observe import CallEnded
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.reflection import Reflection
@@ -21,6 +22,7 @@ from orbit_net.server import Server
 from orbit_net.status import Status
 from support.certificates import Authority
 from support.echo import EchoStub, RawCodec
+from support.witness import Witness
 
 pytestmark = pytest.mark.anyio
 
@@ -376,6 +378,27 @@ async def test_native_service_is_added_to_a_running_server(aio):
         assert (await HealthStub(channel).check(HealthCheckRequest())).status.name == "SERVING"
         assert await stub.unary(b"a") == b"a"
         assert "test.Echo" in Reflection([server.servicers]).names
+
+
+@both_servers
+async def test_observers_see_calls_of_servicers(aio):
+    with Witness(CallEnded) as witness:
+        async with serving(echo(Unary=lambda request, _: request), aio=aio) as (_, stub):
+            await stub.unary(b"")
+            await failure_of(stub.sum([]))
+    seen = [(event.method, event.status, event.registered) for event in witness.of(CallEnded, side="server")]
+    assert seen == [("/test.Echo/Unary", Status.OK, True), ("/test.Echo/Sum", Status.UNIMPLEMENTED, False)]
+
+
+@pytest.mark.slow
+def test_reflection_describes_servicers_from_the_default_pool():
+    from google.protobuf import descriptor_pb2, descriptor_pool
+
+    file = descriptor_pb2.FileDescriptorProto(name="servicers.proto", package="servicers", service=[{"name": "Known"}])
+    descriptor_pool.Default().AddSerializedFile(file.SerializeToString())
+    servicers = grpc.Servicers()
+    servicers.add_registered_method_handlers("servicers.Known", {"Get": grpc.unary_unary_rpc_method_handler(print)})
+    assert Reflection([servicers]).index.defining("servicers.Known")
 
 
 def test_native_service_does_not_bypass_interceptors_unnoticed():
