@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
@@ -15,13 +15,8 @@ from orbit_net.model import Invocation
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
+    from orbit_net._cluster.actors.node import ActorNode
     from orbit_net.model import AddressableReference, NodeId
-
-
-class _Node(Protocol):
-    async def invoke(
-        self, invocation: Invocation, *, timeout: Timeout, idempotent: bool, via: Sequence[NodeId]
-    ) -> str: ...
 
 
 @set_module("orbit_net.messaging")
@@ -40,7 +35,7 @@ class ActorRef:
 
     def __init__(
         self,
-        node: _Node,
+        node: ActorNode,
         reference: AddressableReference,
         *,
         timeout: Timeout = None,
