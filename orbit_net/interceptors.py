@@ -1,6 +1,6 @@
 """Ready-made interceptors. :mod:`orbit_net.interceptor` explains how to write your own.
 
-On a server, use this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
+On a server, list them in this order, outermost first: :class:`CallLogging`, :class:`DefaultDeadline`,
 :class:`BearerAuthentication`, :class:`ConcurrencyLimit`, and then the application's own.
 """
 
