@@ -62,6 +62,5 @@ def install() -> None:
         )
     if _Aliases not in sys.meta_path:
         sys.meta_path.insert(0, _Aliases)
-        logging.getLogger("grpc").addHandler(logging.NullHandler())  # as grpcio does
         logging.getLogger("grpc").addHandler(logging.NullHandler())  # grpcio's logger, which programs configure
     sys.modules["grpc"] = adapter
