@@ -28,7 +28,7 @@ class Duplex:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A client with exactly one HTTP/2 connection."""
+    """A client with exactly one HTTP/2 connection. A blocking API gives a plain function instead."""
 
     unary: Callable[[bytes], Awaitable[Any]]
     stream: Callable[[], AbstractAsyncContextManager[Duplex]]

@@ -9,7 +9,11 @@ from .peers import (
     ACTOR_ASYNCIO,
     ACTOR_GRPCLIB,
     ACTOR_TRIO,
+    ADAPTER_ASYNCIO,
+    ADAPTER_BLOCKING,
+    ADAPTER_TRIO,
     GRPCIO,
+    GRPCIO_BLOCKING,
     GRPCLIB,
     GZIP_ASYNCIO,
     GZIP_GRPCIO,
@@ -37,9 +41,11 @@ from .workloads import (
     INVOCATION,
     LARGE_PIPELINED,
     ONE_BY_ONE,
+    ONE_THREAD,
     PING_PONG,
     PIPELINED,
     TEXT_UNARY,
+    THREADS,
     UNARY,
     Workload,
 )
@@ -128,4 +134,25 @@ OBSERVERS = Table(
     references=(OBSERVED[0].name,),
 )
 
-TABLES = {table.name: table for table in (CALLS, LARGE, TLS, COMPRESSION, ACTORS, INVOCATIONS, OBSERVERS)}
+GRPCIO_AIO = Table(
+    name="grpcio-aio",
+    title="CPU time per call of one program for grpc.aio, on the adapter and on grpcio",
+    sides=("client", "server"),
+    workloads=(UNARY, ONE_BY_ONE),
+    peers=(ADAPTER_ASYNCIO, ADAPTER_TRIO, GRPCIO),
+    subjects=(ADAPTER_ASYNCIO.name, ADAPTER_TRIO.name),
+    references=(GRPCIO.name,),
+)
+
+GRPCIO_THREADS = Table(
+    name="grpcio-blocking",
+    title="CPU time per call of a blocking client and a thread-pool server, on the adapter and on grpcio",
+    sides=("client", "server"),
+    workloads=(THREADS, ONE_THREAD),
+    peers=(ADAPTER_BLOCKING, GRPCIO_BLOCKING),
+    subjects=(ADAPTER_BLOCKING.name,),
+    references=(GRPCIO_BLOCKING.name,),
+)
+
+_ALL = (CALLS, LARGE, TLS, COMPRESSION, ACTORS, INVOCATIONS, OBSERVERS, GRPCIO_AIO, GRPCIO_THREADS)
+TABLES = {table.name: table for table in _ALL}

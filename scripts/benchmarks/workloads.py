@@ -10,6 +10,7 @@ from time import perf_counter_ns
 from typing import Any
 
 import anyio
+import anyio.to_thread
 
 from .echo import Connection, Duplex
 
@@ -61,6 +62,25 @@ async def _unary(connection: Connection, payload: Any, calls: int, *, in_flight:
     return latencies
 
 
+async def _blocking(call: Any, payload: Any, calls: int, *, threads: int) -> list[int]:
+    latencies: list[int] = []
+    tickets = iter(range(calls))
+
+    def caller() -> None:
+        for _ in tickets:
+            start = perf_counter_ns()
+            reply = call(payload)
+            latencies.append(perf_counter_ns() - start)
+            if reply != payload:
+                raise WrongEcho(f"sent {payload!r:.200}, got {reply!r:.200}")
+
+    limiter = anyio.CapacityLimiter(threads)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(threads):
+            tasks.start_soon(partial(anyio.to_thread.run_sync, caller, abandon_on_cancel=True, limiter=limiter))
+    return latencies
+
+
 async def _ping_pong(connection: Connection, payload: Any, calls: int) -> list[int]:
     latencies: list[int] = []
     async with connection.stream() as stream:
@@ -101,6 +121,8 @@ UNARY = Workload("unary", "unary, 64 in flight, one connection", "call", partial
 ONE_BY_ONE = Workload("one-by-one", "unary, one at a time", "call", partial(_unary, in_flight=1))
 PING_PONG = Workload("ping-pong", "ping-pong on one bidi stream", "round trip", _ping_pong)
 PIPELINED = Workload("pipelined", "bidi stream, pipelined", "message", _pipelined)
+ONE_THREAD = Workload("one-thread", "unary, one thread", "call", partial(_blocking, threads=1))
+THREADS = Workload("threads", "unary, 64 threads, one connection", "call", partial(_blocking, threads=64))
 
 LARGE_PIPELINED = replace(PIPELINED, name="64k-pipelined", title="64 KiB, bidi stream, pipelined", payload_bytes=65_536)
 HUGE_PIPELINED = replace(PIPELINED, name="1m-pipelined", title="1 MiB, bidi stream, pipelined", payload_bytes=1_048_576)

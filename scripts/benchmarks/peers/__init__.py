@@ -55,6 +55,11 @@ PYPY_TRIO = replace(ORBIT_TRIO, name="orbit_net/trio (PyPy)", on_pypy=True)
 GRPCLIB = Peer("grpclib", "grpclib_", "asyncio", ("grpclib",), "grpclib")
 GRPCIO = Peer("grpcio aio", "grpcio_", "asyncio", ("grpc",), "grpcio")
 
+ADAPTER_ASYNCIO = replace(ORBIT_ASYNCIO, name="orbit_net/grpc.aio on asyncio", module="adapter:AIO")
+ADAPTER_TRIO = replace(ORBIT_TRIO, name="orbit_net/grpc.aio on trio", module="adapter:AIO")
+ADAPTER_BLOCKING = replace(ORBIT_ASYNCIO, name="orbit_net/grpc, blocking", module="adapter:BLOCKING")
+GRPCIO_BLOCKING = replace(GRPCIO, name="grpcio blocking", module="grpcio_blocking")
+
 ACTOR_ASYNCIO = Peer("orbit_net/asyncio, actors", "orbit_actors", "asyncio", ("orbit_net",), "orbit_net")
 ACTOR_TRIO = Peer("orbit_net/trio, actors", "orbit_actors", "trio", ("orbit_net", "trio"), "orbit_net")
 ACTOR_GRPCLIB = Peer("grpclib + betterproto2", "grpclib_actors", "asyncio", ("grpclib", "betterproto2"), "grpclib")
@@ -86,4 +91,5 @@ _ENCODED = (TLS_ASYNCIO, TLS_TRIO, TLS_GRPCLIB, TLS_GRPCIO, GZIP_ASYNCIO, GZIP_T
 _ACTORS = (ACTOR_ASYNCIO, ACTOR_TRIO, ACTOR_GRPCLIB)
 _LINKS = (LINK_ASYNCIO, LINK_TRIO, LINK_PYPY, LINK_GRPCLIB)
 _ALL = (ORBIT_ASYNCIO, ORBIT_TRIO, PYPY_ASYNCIO, PYPY_TRIO, GRPCLIB, GRPCIO, *_ACTORS, *_LINKS)
-PEERS = {peer.name: peer for peer in _ALL + _ENCODED + OBSERVED}
+_ADAPTER = (ADAPTER_ASYNCIO, ADAPTER_TRIO, ADAPTER_BLOCKING, GRPCIO_BLOCKING)
+PEERS = {peer.name: peer for peer in _ALL + _ADAPTER + _ENCODED + OBSERVED}
