@@ -15,7 +15,7 @@ GROUPS = {
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),
-    "Migration": ("grpclib", "orbit_rs"),
+    "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib", "orbit_rs"),
 }
 """The public modules (docs/reference/compatibility.md). tests/compat checks the same modules."""
 
@@ -60,7 +60,19 @@ def public() -> dict[str, list[str]]:
     """Return the public modules, and the public names of each."""
     modules = [f"orbit_net.{name}" for names in GROUPS.values() for name in names]
     modules += [module for tree in _TREES for module in _submodules(tree)]
-    return {module: list(getattr(import_module(module), "__all__", ())) for module in modules}
+    return {module: _names(module) for module in modules}
+
+
+def _names(module: str) -> list[str]:
+    """Return the public names. The adapter's ``__all__`` is grpcio's, which leaves some out."""
+    found = vars(import_module(module))
+    names = list(found.get("__all__", ()))
+    if module.startswith("orbit_net.grpcio"):
+        ours = [
+            name for name, value in found.items() if getattr(value, "__module__", "").startswith("orbit_net.grpcio")
+        ]
+        names += [name for name in ours if name not in names and name[0] != "_"]
+    return names
 
 
 def _submodules(tree: str) -> list[str]:
