@@ -21,6 +21,7 @@ from source import FOLDER, obtain
 
 _HERE = Path(__file__).resolve().parent
 _ISOLATED = ("sh", str(_HERE.parent / "loopback_only.sh"))
+_FOLDERS = ("tests/unit", "tests_aio/unit")
 _FILE_SECONDS = 300
 
 
@@ -30,7 +31,7 @@ def main() -> int:
     parser.add_argument("filters", nargs="*", metavar="FILTER", help="run only the files whose path contains one")
     parser.add_argument("-k", default="", metavar="EXPRESSION", help="select tests, as for pytest")
     parser.add_argument("-v", "--verbose", action="store_true", help="print pytest's output for unexpected results")
-    parser.add_argument("-j", "--jobs", type=int, default=4, help="files at a time (default: 4; most tests wait)")
+    parser.add_argument("-j", "--jobs", type=int, default=6, help="files at a time (default: 6; most tests wait)")
     parser.add_argument("--real", action="store_true", help="test grpcio itself, and list every failure")
     options = parser.parse_args()
     try:
@@ -40,7 +41,7 @@ def main() -> int:
         print(f"not available here: grpcio's tests (need a network namespace and a Debian mirror): {error}")
         return 1 if os.environ.get("CI") else 0
     excluded, expected = _listed("excluded.txt"), [] if options.real else _listed("failures.txt")
-    found = sorted(path.relative_to(root).as_posix() for path in root.glob("tests*/unit/*_test.py"))
+    found = [f"{folder}/{path.name}" for folder in _FOLDERS for path in sorted((root / folder).glob("*_test.py"))]
     files = [name for name in found if name not in excluded and any(part in name for part in options.filters or [""])]
     if not files:
         parser.error("no file matches")
