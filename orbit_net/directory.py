@@ -1,4 +1,4 @@
-"""Cluster directories, static or in etcd: they track the nodes and which node owns each actor."""
+"""Actor directories, static or in etcd: they track the nodes and which node owns each actor."""
 
 from orbit_net._cluster.directory.etcd import EtcdClient, EtcdNodeResolver, EtcdSettings
 from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation

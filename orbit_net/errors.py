@@ -185,11 +185,11 @@ class OrbitTimeout(OrbitError, TimeoutError):
 
 
 class Overloaded(OrbitTimeout):
-    """An invocation timed out waiting for capacity, and did not run."""
+    """An actor invocation timed out waiting for capacity, and did not run."""
 
 
 class ClusterError(OrbitError):
-    """A cluster membership or directory operation failed."""
+    """A cluster membership or actor directory operation failed."""
 
 
 class NodeNotFound(ClusterError):
@@ -331,7 +331,7 @@ class EncodeError(CodecError):
 
 
 class MessageTypeError(EncodeError, TypeError):
-    """A message does not have the method's request type or, with ``answer``, its response type.
+    """A message is not of the gRPC method's request type (or response type, if ``answer`` is true).
 
     ``expected`` and ``given`` are the type names.
     """

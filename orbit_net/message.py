@@ -1,4 +1,4 @@
-"""Base classes and field declarations of generated messages.
+"""Base classes and field declarations of generated protobuf messages.
 
 Generated code imports this module, so its names and arguments never change. A generated module looks like this::
 
@@ -91,7 +91,7 @@ def field(
     verify_utf8: bool = True,
     default: bool | float | str | bytes | None = None,
 ) -> Any:
-    """Declare a field of a message: ``betterproto2.field`` with the properties that it lacks.
+    """Declare a protobuf message field, like ``betterproto2.field`` but with additional properties.
 
     Args:
         number: The field number.
@@ -125,7 +125,7 @@ def field(
 
 
 def get_or_default(message: betterproto2.Message, name: str) -> Any:
-    """Return the value of a field or, if it is not set, its default: the declared one, or else that of its type.
+    """Return a protobuf field's value or, if it is not set, its declared default or else that of its type.
 
     A message field that is not set stays None.
     """
@@ -140,33 +140,33 @@ def get_or_default(message: betterproto2.Message, name: str) -> Any:
 
 
 class Enum(betterproto2.Enum):
-    """Base class of generated open enums: a number without a name is a value too."""
+    """Base class of generated protobuf open enums: a number without a name is a value too."""
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         return type(self), (int(self),)  # by number: some versions of Python use the name, which may be missing
 
     @classmethod
     def betterproto_renamed_proto_names_to_value(cls) -> dict[str, int]:
-        """Return the numbers of the values that have another name in the proto than in Python."""
+        """Return the number of each enum value whose protobuf name differs from its Python name, by protobuf name."""
         declared: dict[str, int] = getattr(cls, "__proto_values__", {})
         return {name: number for name, number in declared.items() if cls.__members__.get(name) != number}
 
     @classmethod
     def betterproto_value_to_renamed_proto_names(cls) -> dict[int, str]:
-        """Return the proto names that differ from the Python names, by number. Of aliases the first counts."""
+        """Return the protobuf names that differ from the Python names, by enum number. The first alias wins."""
         declared: dict[str, int] = getattr(cls, "__proto_values__", {})
         first = {number: name for name, number in reversed(declared.items())}
         return {number: name for number, name in first.items() if cls(number).name != name}
 
 
 class ClosedEnum(Enum):
-    """Base class of generated closed enums: a number without a name is decoded as an unknown field."""
+    """Base class of generated protobuf closed enums: a number without a name is decoded as an unknown field."""
 
     __proto_closed__ = True
 
 
 class Message(betterproto2.Message):
-    """Base class of generated messages. Every conversion and copy uses the codec of orbit_net.
+    """Base class of generated protobuf messages. Every conversion and copy uses the codec of orbit_net.
 
     The class keyword ``name`` is the full name in the proto, under which the class is registered in ``pool``. A class
     with ``extends`` instead declares extensions of the message with that full name, which gives them a JSON form.
@@ -239,12 +239,12 @@ class Message(betterproto2.Message):
 
     @classmethod
     def from_dict(cls, value: Any, *, ignore_unknown_fields: bool = False) -> Self:
-        """Return the message of ProtoJSON given as Python values. Raises :class:`~orbit_net.errors.DecodeError`."""
+        """Build a message from parsed ProtoJSON. Raises :class:`~orbit_net.errors.DecodeError`."""
         return cast("Self", from_dict(cls, value, ignore_unknown=ignore_unknown_fields))
 
     @classmethod
     def from_json(cls, value: str | bytes, *, ignore_unknown_fields: bool = False) -> Self:
-        """Return the message of a ProtoJSON text. Raises :class:`~orbit_net.errors.DecodeError`."""
+        """Parse a message from ProtoJSON text. Raises :class:`~orbit_net.errors.DecodeError`."""
         return cast("Self", from_json(cls, value, ignore_unknown=ignore_unknown_fields))
 
     def __copy__(self, _: Any = None) -> Self:
@@ -299,7 +299,7 @@ def _is_set(message: Any, name: str) -> bool:
 
 
 class WellKnownBase(Message):
-    """Base class of the well-known types whose JSON form is not an object of their fields."""
+    """Base class of the protobuf well-known types whose JSON form is not an object of their fields."""
 
     if TYPE_CHECKING:
 
@@ -321,7 +321,7 @@ class WrapperBase(WellKnownBase, Generic[_T]):
         return message
 
     def to_wrapped(self) -> _T:
-        """Return the value."""
+        """Return the plain Python value that this wrapper message holds."""
         return self.value
 
 
@@ -378,7 +378,7 @@ class DurationBase(WellKnownBase):
 
     @classmethod
     def from_timedelta(cls, delta: timedelta, *, _1_microsecond: object = None) -> Self:
-        """Return the Duration of a timedelta. The keyword is from betterproto2's signature, and is ignored."""
+        """Convert a timedelta to a Duration. The keyword argument is ignored; it matches betterproto2's signature."""
         return cls.from_wrapped(delta)
 
     def to_timedelta(self) -> timedelta:

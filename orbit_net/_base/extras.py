@@ -1,4 +1,4 @@
-"""The remedy that error messages give for a missing optional dependency."""
+"""Builds the install command that error messages suggest when an optional dependency is missing."""
 
 
 def install_command(extra: str) -> str:

@@ -1,4 +1,4 @@
-"""Import paths of earlier releases, such as ``orbit_net.client.channel``. Loaded only when an import finds no file."""
+"""Keeps import paths of earlier releases, such as ``orbit_net.client.channel``, working. Loaded only on demand."""
 
 from __future__ import annotations
 

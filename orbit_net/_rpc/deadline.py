@@ -18,7 +18,7 @@ inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_dead
 
 @contextmanager
 def detached() -> Iterator[None]:
-    """Make the calls in this block without inheriting the handler's deadline.
+    """Return a context manager in which outgoing calls do not inherit the deadline of the current server handler.
 
     Use it for work that may outlast the deadline, such as writing an audit record. The block is still cancelled with
     the handler; work that must survive that needs a task outside the handler.

@@ -96,7 +96,7 @@ def compose(
 
 @set_module("orbit_net.interceptor")
 class Hooks:
-    """The message and end hooks that interceptors have registered on one call."""
+    """The ``on_send``, ``on_receive`` and ``on_end`` callbacks that interceptors have registered on one call."""
 
     __slots__ = ("_ended", "ending", "receiving", "sending")
 
@@ -107,19 +107,19 @@ class Hooks:
         self._ended = False
 
     async def sent(self, message: Any) -> Any:
-        """Pass an outgoing message through the send hooks, and return the result."""
+        """Pass an outgoing message through the interceptors' ``on_send`` callbacks, and return the result."""
         for hook in self.sending:
             message = await hook(message)
         return message
 
     async def received(self, message: Any) -> Any:
-        """Pass an incoming message through the receive hooks, and return the result."""
+        """Pass an incoming message through the interceptors' ``on_receive`` callbacks, and return the result."""
         for hook in reversed(self.receiving):
             message = await hook(message)
         return message
 
     def ended(self, status: Status, text: str | None) -> None:
-        """Run the end hooks, once. Their exceptions are logged, and only fatal ones propagate."""
+        """Run the interceptors' ``on_end`` callbacks once, when the call ends. Non-fatal exceptions are only logged."""
         # The call may be closed by its block, a sender task or the garbage collector.
         if self._ended:
             return
@@ -136,7 +136,7 @@ class Hooks:
 
 @set_module("orbit_net.interceptor")
 class Hooked:
-    """The base class of calls that accept interceptor hooks. ``_hooks`` is None until the first is added."""
+    """The base class of calls that accept the interceptor callbacks ``on_send``, ``on_receive`` and ``on_end``."""
 
     _hooks: Hooks | None = None
     _request_type: Any

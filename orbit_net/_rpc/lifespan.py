@@ -1,4 +1,4 @@
-"""Lifespan adapters for web frameworks. Public as :mod:`orbit_net.frameworks`."""
+"""Opens and closes channels and servers with a web application. Public as :mod:`orbit_net.frameworks`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ _MAX_DRAIN: Final = 60.0
 
 
 def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContextManager[Any]]:
-    """Return a Starlette or FastAPI lifespan that opens the resources. ``named`` ones are in ``request.state``.
+    """Return a Starlette or FastAPI lifespan that opens the given channels or servers.
+
+    Those passed by keyword are in ``request.state``.
 
     Example::
 
@@ -42,7 +44,7 @@ def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContex
 
 
 def cleanup_ctx(*lives: Life) -> Callable[[Any], AsyncIterator[None]]:
-    """Return an aiohttp cleanup context that opens and closes the resources.
+    """Return an aiohttp cleanup context that opens and closes the given channels, servers or nodes.
 
     Example::
 
@@ -58,7 +60,7 @@ def cleanup_ctx(*lives: Life) -> Callable[[Any], AsyncIterator[None]]:
 
 
 def with_lifespan(application: Application, *lives: Life) -> Application:
-    """Wrap an ASGI application without lifespan support, such as Django's, so that it opens the resources.
+    """Wrap an ASGI application without lifespan support, such as Django's, to open the given channels or servers.
 
     Example::
 

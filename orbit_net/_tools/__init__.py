@@ -1,1 +1,1 @@
-"""The command line and the load generator."""
+"""The ``orbit-net`` command line and its gRPC load generator."""

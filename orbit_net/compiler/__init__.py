@@ -1,4 +1,4 @@
-"""From ``.proto`` files to Python: messages, stubs and service bases, generated in pure Python.
+"""The protobuf compiler: generates Python messages, stubs and service base classes from ``.proto`` files.
 
 Needs the extra ``compiler``. The generated code needs only orbit_net itself.
 

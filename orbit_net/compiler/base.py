@@ -1,4 +1,4 @@
-"""Generates the source of a service's base class, from which implementations derive."""
+"""Generates the source of a gRPC service's base class, from which implementations derive."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ __all__ = ["compile_protos", "generate_files"]
 def compile_protos(
     files: Iterable[str], proto_paths: Sequence[Path] = (), *, module: str = "services", on_path: bool = False
 ) -> dict[str, str]:
-    """Return the generated Python files, from path to text: messages, and ``module`` in each package with services.
+    """Compile ``.proto`` files to Python source, by path: messages, and a stub ``module`` per package with services.
 
     ``files`` are ``.proto`` files, folders of them and patterns; see :func:`~orbit_net.compiler.inputs.find_inputs`.
     Name all files of a package at once: its messages become one Python package. ``on_path`` is for a folder that Python

@@ -1,4 +1,4 @@
-"""Python names for proto names. They equal those of betterproto2's plugin, whose messages our stubs also import."""
+"""Converts protobuf names to Python names, in the same way as betterproto2's plugin."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the comments of a ``.proto`` file to docstrings."""
+"""Converts the comments of a ``.proto`` file to docstrings of the generated code."""
 
 from __future__ import annotations
 

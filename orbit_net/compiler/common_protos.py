@@ -1,4 +1,4 @@
-"""Finds the protos that installed packages bring: ``google/api``, ``google/rpc``, ``google/type`` and more."""
+"""Finds the ``.proto`` files in installed packages: ``google/api``, ``google/rpc``, ``google/type`` and more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files that a set of ``.proto`` files depends on."""
+"""Collects the files that a set of ``.proto`` files imports, directly or indirectly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``CompileError``, and the diagnostics with source locations that it carries."""
+"""The protobuf compiler's ``CompileError``, and the diagnostics with source locations that it carries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The source text of one field of a generated message."""
+"""Generates the Python declaration of one field of a protobuf message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Line breaks and literals of generated code, in the style of the common Python formatters."""
+"""Formats line breaks and literals in the protobuf compiler's Python output, as common Python formatters would."""
 
 from __future__ import annotations
 

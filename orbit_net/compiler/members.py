@@ -1,4 +1,4 @@
-"""The Python names of the fields of a message and of the values of an enum."""
+"""Chooses the Python names of protobuf message fields and enum values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The modules of messages and enums: one per proto package. :mod:`orbit_net.message` has their base classes."""
+"""Generates one Python module of message and enum classes per protobuf package."""
 
 from __future__ import annotations
 

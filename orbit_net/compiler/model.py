@@ -1,4 +1,4 @@
-"""The intermediate model of the services and methods from which stub modules are generated."""
+"""The intermediate model of the gRPC services and methods from which stub modules are generated."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """One service: a stub class and a base class."""
+    """The compiler's model of one gRPC service, from which a stub class and a base class are generated."""
 
     name: str
     proto_name: str

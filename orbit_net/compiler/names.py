@@ -1,4 +1,4 @@
-"""Allocates collision-free names and imports within a generated module.
+"""Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
 A name is given once, in this order: the classes that the module defines and their methods (an annotation inside a class
 looks there first), the messages, what we import for ourselves. So stubs and messages keep the names that their users

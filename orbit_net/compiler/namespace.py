@@ -1,4 +1,4 @@
-"""The global names of a module of messages, and its imports."""
+"""Tracks the global names and imports of a generated module of protobuf messages."""
 
 from __future__ import annotations
 

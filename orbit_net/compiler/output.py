@@ -1,4 +1,4 @@
-"""Writes, checks and prunes generated files in an output directory, leaving other files alone."""
+"""Writes, checks and prunes the protobuf compiler's files in an output directory, leaving other files alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parses the protoc plugin's options, from ``--orbit_net_opt`` or buf's ``opt``."""
+"""Parses the options of the protoc plugin ``protoc-gen-orbit_net``, from ``--orbit_net_opt`` or buf's ``opt``."""
 
 from __future__ import annotations
 

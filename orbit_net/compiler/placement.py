@@ -1,7 +1,7 @@
-"""Generated packages for a folder that Python imports from: ``import greeter``, not ``from generated import greeter``.
+"""Rewrites the imports of generated protobuf packages so that they are top-level: ``import greeter``.
 
-The generated code is one package, whose modules find each other by relative imports. Without that
-package around them, those to another package at the top must name it; what stays below its top is right as it is.
+The generated code is one package, whose modules use relative imports. When that enclosing package is dropped,
+imports of another top-level package become absolute. Imports within one top-level package stay relative.
 """
 
 from __future__ import annotations

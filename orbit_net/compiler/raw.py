@@ -1,4 +1,4 @@
-"""Fields of serialized descriptors, read without decoding the rest, so that it stays the same byte for byte."""
+"""Reads and removes single fields of serialized protobuf descriptors, leaving all other bytes unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The attribute names that generated classes inherit, which fields and methods must not shadow."""
+"""The attribute names that generated protobuf classes inherit, which fields and methods must not shadow."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generates each package's service modules: async stubs and bases, blocking stubs, and descriptors."""
+"""Generates each protobuf package's service modules: async stubs and bases, blocking stubs, and descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Assembles the source text of a generated module."""
+"""Assembles the source text of a Python module that is generated from ``.proto`` files."""
 
 from __future__ import annotations
 

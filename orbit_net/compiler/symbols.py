@@ -1,4 +1,4 @@
-"""The Python class of each proto message and enum.
+"""Maps each protobuf message and enum to its generated Python class.
 
 There is one module per proto package. Nested types are flattened into it, and names are in PascalCase.
 """

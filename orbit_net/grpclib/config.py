@@ -21,7 +21,7 @@ _LARGEST: Final = 2**31 - 1
 
 
 def channel_settings(config: Configuration | None, authority: str | None = None) -> ChannelSettings:
-    """Return the settings of a channel that behaves as grpclib's does: each call may try to connect."""
+    """Return channel settings that mimic grpclib, where each call may start a new connection attempt."""
     config = (config or Configuration()).__for_client__()
     private = _private(config)
     return ChannelSettings(

@@ -23,7 +23,7 @@ _NEVER: Final = float("inf")
 
 
 class Handlers:
-    """The interceptor of one grpclib-style server.
+    """A server interceptor that gives handlers grpclib's cancellation and error semantics.
 
     On asyncio, an ended call cancels its handler once, so awaits in ``finally`` run, for at most ``cleanup`` seconds.
     On trio they need a shielded scope. An RpcError that escapes a handler becomes the call's status.

@@ -66,7 +66,7 @@ class Server(grpclib.server.Server):
 
     @classmethod
     def over(cls, opened: server.Server, running: Handlers) -> Self:
-        """Wrap the open orbit_net server ``opened``, whose interceptor is ``running``."""
+        """Wrap the open orbit_net server ``opened``; ``running`` is the interceptor that tracks its handlers."""
         made = cls.__new__(cls)
         made._take(opened, running)  # noqa: SLF001 - of this class
         made._server = BoundSockets()  # noqa: SLF001
@@ -131,7 +131,7 @@ class Server(grpclib.server.Server):
         self._running.cancel()
 
     async def wait_closed(self) -> None:
-        """Wait until it was closed and every handler has ended. Raises :class:`RuntimeError` before :meth:`start`."""
+        """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""
         served = self._started()
         await served.wait_closed()
         await served.aclose()

@@ -27,7 +27,7 @@ class BoundSockets:
 
 
 def address_of(raw: socket.socket) -> Address:
-    """Return what a socket is bound to."""
+    """Return the local address that a socket is bound to."""
     name: Any = raw.getsockname()
     if isinstance(name, tuple):
         return TcpAddress(name[0], name[1])
@@ -44,7 +44,7 @@ async def bound(
     reuse_address: bool | None,
     reuse_port: bool | None,
 ) -> list[socket.socket]:
-    """Return a socket that listens for each address of ``host``; None or an empty text is for all interfaces.
+    """Return a listening socket for each address of ``host``; None or an empty string means all interfaces.
 
     Raises :class:`OSError`, as the system does; nothing is open then.
     """

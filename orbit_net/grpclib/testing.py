@@ -20,7 +20,7 @@ __all__ = ["ChannelFor"]
 
 
 class ChannelFor(testing.ChannelFor):
-    """``async with`` gives a :class:`~orbit_net.grpclib.client.Channel` to a server of ``services``, over memory.
+    """An async context manager that yields a grpclib-style channel to an in-memory server of ``services``.
 
     ``_server`` is that server, for those who listen to its events.
     """
@@ -43,7 +43,7 @@ class ChannelFor(testing.ChannelFor):
         self._server = Server.over(self.server, running)
 
     async def open(self) -> Channel:  # type: ignore[override]
-        """Open both, and return the channel."""
+        """Open the in-memory server and the channel, and return the channel."""
         return Channel.over(await super().open())
 
     async def __aenter__(self) -> Channel:  # type: ignore[override]

@@ -13,7 +13,7 @@ __all__ = ["GivenContext"]
 
 
 class GivenContext(Credentials):
-    """An :class:`ssl.SSLContext` as it is; ``server_name`` is what a certificate must be for instead of the host.
+    """TLS credentials from a user's :class:`ssl.SSLContext`; ``server_name`` overrides the host name to verify.
 
     It need not offer ALPN, which grpclib does not ask for, and is not changed: others may use it too.
     """

@@ -33,7 +33,7 @@ def graceful_exit(
     loop: Any = None,
     signals: Collection[int] = (signal.SIGINT, signal.SIGTERM),
 ) -> Iterator[None]:
-    """Close ``servers`` on the first of ``signals``. A second signal, or one before they have started, exits.
+    """Close ``servers`` on the first of ``signals``. A second signal, or one before they start, exits the process.
 
     The exit is a :class:`SystemExit` with the status 128 plus the signal number. On asyncio it propagates from the
     event loop; on trio it cancels this block and propagates from it. Main thread only; not available on Windows.

@@ -1,4 +1,4 @@
-"""Metrics of actors, invocations and the directory."""
+"""Metrics of actors, their invocations and the actor directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""gRPC's metrics of calls and attempts (gRFC A66) in the instruments of OpenTelemetry."""
+"""Records gRPC's standard call and attempt metrics (gRFC A66) with OpenTelemetry instruments."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ class Measurements:
         self._observation: CallObservation | None = None
 
     def open(self) -> Self:
-        """Start recording. Has no effect if already open."""
+        """Start recording call metrics. Has no effect if already open."""
         if self._observation is None:
             self._observation = observe_calls(self._begin)
         return self

@@ -88,7 +88,7 @@ class Metrics:
             self.open()
 
     def open(self) -> Self:
-        """Start collecting. Has no effect if already open."""
+        """Start collecting metrics. Has no effect if already open."""
         if not self._observations:
             tallies = self._tallies
             self._observations = [

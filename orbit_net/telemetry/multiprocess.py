@@ -1,4 +1,4 @@
-"""Export to the files of the Prometheus client's multiprocess mode."""
+"""Exports metrics through the files of the Prometheus client's multiprocess mode."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class MultiprocessExporter:
         self._stop = Event()
 
     def open(self) -> Self:
-        """Begin to count and to write. Raises :class:`ConfigurationError` if the multiprocess mode is off."""
+        """Start collecting and writing metrics. Raises :class:`ConfigurationError` if the multiprocess mode is off."""
         if not getattr(values.ValueClass, "_multiprocess", False):
             raise ConfigurationError("PROMETHEUS_MULTIPROC_DIR must be set before prometheus_client is imported")
         with _writing:
@@ -63,7 +63,7 @@ class MultiprocessExporter:
         return self
 
     def flush(self) -> None:
-        """Write what has changed now. Raises :class:`OSError` if the directory is not writable."""
+        """Write the changed metrics now. Raises :class:`OSError` if the directory is not writable."""
         with _writing:
             # A gauge that is no longer reported is 0.
             current = {key: [0.0] for key in self._written if key[0].kind == "gauge"} | self._snapshot()
@@ -80,7 +80,7 @@ class MultiprocessExporter:
                     self._written[key] = numbers
 
     def close(self) -> None:
-        """Stop counting, and write for the last time."""
+        """Stop collecting metrics, and write their final values."""
         with _writing:
             if self in _open:
                 _open.remove(self)

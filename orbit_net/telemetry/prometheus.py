@@ -79,13 +79,13 @@ class MetricsServer(HttpPage):
         self._folder = folder
 
     async def open(self) -> Self:
-        """Start collecting and serving. Raises :class:`ConfigurationError` if the address cannot be bound."""
+        """Start collecting metrics and serving. Raises :class:`ConfigurationError` if the address cannot be bound."""
         await super().open()
         self._metrics.open()
         return self
 
     async def aclose(self) -> None:
-        """Stop collecting and serving. The counters keep their values."""
+        """Stop collecting metrics and serving. The counters keep their values."""
         self._metrics.close()
         await super().aclose()
 

@@ -1,4 +1,4 @@
-"""A channel to services in the same process."""
+"""A test channel to gRPC services that run in the same process, without sockets."""
 
 from __future__ import annotations
 

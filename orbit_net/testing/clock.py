@@ -41,7 +41,7 @@ class VirtualClock:
         self.now = now
 
     def __call__(self) -> float:
-        """Return the time."""
+        """Return the current virtual time in seconds."""
         return self.now
 
     def advance(self, seconds: float | timedelta) -> float:

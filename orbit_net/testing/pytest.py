@@ -76,7 +76,7 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
 
 @pytest.fixture
 def virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Run the test in virtual time: when all of it waits, the clock jumps (see :func:`orbit_net.testing.virtual_time`).
+    """Run the test in virtual time: whenever all its tasks are waiting, the clock jumps to the next timer.
 
     Fixtures are set up and torn down in real time.
     """

@@ -1,4 +1,4 @@
-"""The background tasks of a resource, and the signal that tasks wait on."""
+"""Runs the background tasks of an async resource, and provides a wake-up signal for waiting tasks."""
 
 from __future__ import annotations
 

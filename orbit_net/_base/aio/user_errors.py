@@ -1,4 +1,4 @@
-"""Isolation of exceptions from user code.
+"""Catches exceptions from user callbacks, so that they cannot break the library's own tasks.
 
 Handlers, interceptors, actors, state machines, resolvers, codecs and other user code run in our tasks, next to
 unrelated calls. Their exceptions fail only the operation that called them::

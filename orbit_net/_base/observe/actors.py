@@ -40,7 +40,7 @@ class ActorDeactivated(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationStarted(Occurrence):
-    """An invocation started. Emitted in the caller's task on the client, and at the actor's turn on the server.
+    """An actor invocation started. Emitted in the caller's task, and on the server when the method starts.
 
     ``invocation`` is a process-wide ID that the matching :class:`InvocationEnded` repeats; each side has its own. ASCII
     pairs that a client's observer appends to ``fields``, such as ``("traceparent", "00-…")``, are propagated to the
@@ -58,7 +58,7 @@ class InvocationStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationEnded(Occurrence):
-    """An invocation finished. Emitted once for each :class:`InvocationStarted`.
+    """An actor invocation finished. Emitted once for each :class:`InvocationStarted`.
 
     ``outcome`` is ``value``, ``failure`` if the method raised, or the name of the exception that the caller gets.
     """
@@ -86,7 +86,7 @@ class InvocationRefused(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationRetried(Occurrence):
-    """The caller retries an invocation after ``attempts`` attempts that did not reach the actor.
+    """An actor invocation is retried after ``attempts`` attempts that did not reach the actor.
 
     Emitted in the caller's task, after the invocation's :class:`InvocationStarted`.
     """
@@ -101,7 +101,7 @@ class InvocationRetried(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class InvocationRerouted(Occurrence):
-    """A node forwarded an invocation to the node ``target``, which hosts the actor.
+    """A node forwarded an actor invocation to the node ``target``, which hosts the actor.
 
     ``fields`` are those of the client's :class:`InvocationStarted`.
     """

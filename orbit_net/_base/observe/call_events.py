@@ -1,4 +1,4 @@
-"""The adapter that turns call records into observer events."""
+"""Converts the low-overhead records of gRPC calls to the events that :mod:`orbit_net.observe` delivers."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ class RetryScheduled(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class MessageSent(Occurrence):
-    """A message was queued for the connection.
+    """A gRPC message was queued for sending on its connection.
 
     ``number`` counts from 1 in each attempt, and ``size`` is that before compression. At a server ``attempt`` is 1.
     """
@@ -131,7 +131,7 @@ class AttemptEnded(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class CallEnded(Occurrence):
-    """A call ended and was released. Emitted exactly once for each :class:`CallStarted`.
+    """A gRPC call ended and its resources were released. Emitted exactly once for each :class:`CallStarted`.
 
     On a client, ``seconds`` runs until the caller got the status, ``peer`` is that of the last attempt (None if
     ``attempts`` is 0), and byte counts are summed over all attempts. ``message`` is the status message, and

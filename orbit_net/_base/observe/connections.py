@@ -136,7 +136,7 @@ class OutlierReturned(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class BreakerMoved(Occurrence):
-    """A pool's circuit breaker became ``closed``, ``open`` or ``half-open``. Also named ``BreakerStateChanged``."""
+    """A connection pool's circuit breaker changed state. Also named ``BreakerStateChanged``."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -147,7 +147,7 @@ class BreakerMoved(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PoolConnectionOpened(Occurrence):
-    """A pool opened a connection to an endpoint."""
+    """A connection pool opened a connection to an endpoint."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -156,7 +156,7 @@ class PoolConnectionOpened(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PoolConnectionReused(Occurrence):
-    """A pool assigned a call to an existing connection."""
+    """A connection pool assigned a call to an existing connection."""
 
     topics: ClassVar = ("connections",)
     target: str
@@ -165,7 +165,7 @@ class PoolConnectionReused(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PoolConnectionClosed(Occurrence):
-    """A pool has closed a connection: it was idle or too old, or the pool was closed."""
+    """A connection pool has closed a connection: it was idle or too old, or the pool was closed."""
 
     topics: ClassVar = ("connections",)
     target: str

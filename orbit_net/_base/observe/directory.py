@@ -1,4 +1,4 @@
-"""Observer events of the actor directory."""
+"""Observer events of the actor directory, which tracks the cluster's nodes and the node that owns each actor."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ search_numbers: Final = count(1)
 @set_module("orbit_net.observe")
 @event
 class NodeChanged(Occurrence):
-    """The directory saw a node's status change, for example to ``ACTIVE`` or ``STOPPED``."""
+    """The actor directory saw a node's status change, for example to ``ACTIVE`` or ``STOPPED``."""
 
     topics: ClassVar = ("directory",)
     node: str
@@ -25,7 +25,7 @@ class NodeChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class OwnerChanged(Occurrence):
-    """An actor was not on the node that the directory had cached. ``after`` is its owner, or None if unknown."""
+    """An actor was not on the node cached as its owner. ``after`` is the actual owner, or None if unknown."""
 
     topics: ClassVar = ("directory",)
     reference: Any
@@ -36,7 +36,7 @@ class OwnerChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SearchStarted(Occurrence):
-    """A node started a directory lookup of an actor's owner, in a new task. Also named ``LookupStarted``.
+    """A node started to look up which node owns an actor, in a new task. Also named ``LookupStarted``.
 
     ``search`` is a process-wide ID that the matching :class:`SearchEnded` repeats. ``fields`` are those of the client's
     :class:`InvocationStarted` for the first waiting invocation.
@@ -51,7 +51,9 @@ class SearchStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SearchEnded(Occurrence):
-    """A directory lookup finished, in the task of its :class:`SearchStarted`. Also named ``LookupEnded``.
+    """A lookup of the node that owns an actor finished. Also named ``LookupEnded``.
+
+    Emitted in the task of its :class:`SearchStarted`.
 
     ``outcome`` is the owning node, or the name of the exception that was raised.
     """

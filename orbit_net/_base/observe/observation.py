@@ -106,7 +106,7 @@ class Observation:
 
     @property
     def topics(self) -> frozenset[str]:
-        """The topics that this subscription enables."""
+        """The topics (groups of related events) that are emitted because of this subscription."""
         return frozenset(topic for kind in self.kinds for topic in kind.topics)
 
     def failed(self, event: Occurrence, error: BaseException) -> None:

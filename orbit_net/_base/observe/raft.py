@@ -15,7 +15,7 @@ proposal_numbers: Final = count(1)
 @set_module("orbit_net.observe")
 @event
 class RaftRoleChanged(Occurrence):
-    """A node's role, term or leader changed. ``leader`` is None while it is unknown."""
+    """A Raft node's role, term or leader changed. ``leader`` is None while it is unknown."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -27,7 +27,7 @@ class RaftRoleChanged(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class RaftCommitted(Occurrence):
-    """A node's commit index advanced by ``entries``, to ``index``."""
+    """A Raft node's commit index advanced by ``entries``, to ``index``."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -38,7 +38,7 @@ class RaftCommitted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ApplyLag(Occurrence):
-    """A node's state machine applied entries up to ``applied``; ``behind`` committed entries remain."""
+    """A Raft node's state machine applied entries up to ``applied``; ``behind`` committed entries remain."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -49,7 +49,7 @@ class ApplyLag(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ProposalStarted(Occurrence):
-    """A command was proposed on a node. Emitted in the proposer's task.
+    """A command was proposed on a Raft node. Emitted in the proposer's task.
 
     ``proposal`` is a process-wide ID that the matching :class:`ProposalEnded` repeats. ASCII pairs appended to
     ``fields``, such as ``("traceparent", "00-…")``, appear in the command's :class:`EntryPhase` events on every node:
@@ -65,7 +65,7 @@ class ProposalStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class EntryPhase(Occurrence):
-    """A log entry completed a phase on a node. Emitted only for commands with ``fields``.
+    """A Raft log entry completed a processing phase on a node. Emitted only for commands with ``fields``.
 
     ``seconds`` depends on ``phase``: ``append`` (leader only) is from the proposal to the log; ``fsync`` from the
     append to durable storage; ``commit`` from the append to the commit on this node; ``apply`` from the commit to the
@@ -83,7 +83,7 @@ class EntryPhase(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class ProposalEnded(Occurrence):
-    """A proposal finished. ``outcome`` is ``applied``, or the name of the exception that was raised."""
+    """A Raft proposal finished. ``outcome`` is ``applied``, or the name of the exception that was raised."""
 
     topics: ClassVar = ("raft",)
     proposal: int
@@ -95,7 +95,7 @@ class ProposalEnded(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SnapshotTaken(Occurrence):
-    """A node stored a snapshot of ``size`` bytes of its state machine, and compacts its log."""
+    """A Raft node stored a snapshot of ``size`` bytes of its state machine, and compacts its log."""
 
     topics: ClassVar = ("raft",)
     node: str
@@ -106,7 +106,7 @@ class SnapshotTaken(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class SnapshotInstalled(Occurrence):
-    """A node replaced its state with a snapshot from the leader."""
+    """A Raft follower replaced its state with a snapshot from the leader."""
 
     topics: ClassVar = ("raft",)
     node: str

@@ -1,4 +1,4 @@
-"""The current subscribers of each event topic. The only observer module that unobserved programs load."""
+"""Tracks which groups of observer events have subscribers, so that other events are never created."""
 
 from __future__ import annotations
 

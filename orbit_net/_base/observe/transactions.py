@@ -11,7 +11,7 @@ from orbit_net._base.public import set_module
 @set_module("orbit_net.observe")
 @event
 class TransactionPhase(Occurrence):
-    """A transaction reached a phase on one node. Emitted once per step, after the step is durable there.
+    """A two-phase commit reached a phase on one node. Emitted once per step, after the step is durable there.
 
     With the ``role`` ``coordinator``, ``phase`` is ``begin``, ``prepare``, ``decide``, ``end``, or ``recover`` after a
     restart. With ``participant``, it is ``vote``, ``commit`` or ``abort`` for each actor, or ``recover`` if in doubt

@@ -39,7 +39,7 @@ _INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, wh
 
 
 class Phase(Enum):
-    """The lifecycle of an activation.
+    """The lifecycle phases of an actor instance on its node.
 
     ALIVE accepts and runs invocations. CLOSING drains the mailbox. LOST starts nothing more, because the node's lease
     expired. GONE has been removed from the table.

@@ -162,7 +162,7 @@ class ActorServer(Openable):
 
     @property
     def active(self) -> tuple[AddressableReference, ...]:
-        """The references of the currently active actors."""
+        """The identities (type and key) of the currently active actors."""
         return tuple(self._activations)
 
     def __len__(self) -> int:
@@ -198,14 +198,17 @@ class ActorServer(Openable):
                 activation.abandon()
 
     async def drain(self) -> None:
-        """Let every actor finish its mailbox, and deactivate it. After a cancellation they keep closing."""
+        """Let every actor finish its mailbox, and deactivate it. Cancelling the wait does not stop the deactivation."""
         # Loop, because an invocation that arrives during a deactivation can activate the actor again.
         while self._activations:
             self.deactivate_all()
             await self._emptied.wait()
 
     def deactivate_all(self) -> None:
-        """Start deactivating every actor once its mailbox is empty. One whose lease is lost starts no further turn."""
+        """Start deactivating every actor once its mailbox is empty.
+
+        An actor whose lease is lost runs no further invocation.
+        """
         # Close busy actors now, since they may have lost their lease. The sweep closes the idle ones in batches.
         for activation in self._activations.values():
             if activation.quiet_since is None:
@@ -249,7 +252,7 @@ class ActorServer(Openable):
     # --- turns that take too long ----------------------------------------------------------------
 
     def slow_turns(self) -> list[tuple[AddressableReference, str, float]]:
-        """Return actor, method and seconds of each turn that has run for ``slow_turn`` or longer, the oldest first."""
+        """Return actor, method and seconds of each invocation running for ``slow_turn`` or longer, oldest first."""
         return [(one.reference, method, age) for one, method, age in self._older_than(self.settings.slow_turn)]
 
     def _older_than(self, seconds: float) -> list[tuple[Activation, str, float]]:
@@ -301,7 +304,7 @@ class ActorServer(Openable):
     def submit(
         self, invocation: Invocation, reply_to: ReplyTo = MISSING, claim: ActorClaim | None = None, **old: ReplyTo
     ) -> None:
-        """Queue an invocation, activating its actor under ``claim`` if needed. Never blocks.
+        """Queue an invocation, activating its actor if needed under the ownership lease ``claim``. Never blocks.
 
         ``reply_to`` gets the result. A permanent error (unknown type or method, invalid arguments, a re-entrant call)
         is an :class:`InvocationFailure`; a retryable rejection for lack of capacity is a :class:`Failure`.

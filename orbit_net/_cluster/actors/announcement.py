@@ -1,4 +1,4 @@
-"""Status announcements between the nodes of a static directory, and their verification.
+"""Sends and verifies the status announcements (active, draining, stopped) between nodes of a static cluster.
 
 Orbit's messages have no field for a status, so it is sent as metadata of ``GetConnectionInfo``, which other
 implementations ignore.

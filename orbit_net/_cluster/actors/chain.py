@@ -1,4 +1,4 @@
-"""Call chain tracking, which detects an invocation that would re-enter a waiting actor."""
+"""Tracks chains of actor invocations, to detect one that would re-enter an actor that is waiting for it."""
 
 from __future__ import annotations
 

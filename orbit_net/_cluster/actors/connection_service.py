@@ -1,4 +1,4 @@
-"""The gRPC service ``orbit.shared.ConnectionService``: a node's identity, and the stream of actor invocations."""
+"""The gRPC service ``orbit.shared.ConnectionService``: reports a node's ID and streams actor invocations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The activation context that an actor's methods can query: its reference and fencing token."""
+"""The context that a running actor method can query: the actor's identity and its fencing token."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class CurrentInvocation:
 
     @property
     def lost(self) -> bool:
-        """Whether this node has lost its lease, so that another node may be running the actor."""
+        """Whether this node has lost its membership lease, so that another node may be running the actor."""
         return self._claim is not None and self._claim.incarnation.is_over(anyio.current_time())
 
     def __repr__(self) -> str:

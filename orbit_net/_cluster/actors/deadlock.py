@@ -1,4 +1,4 @@
-"""Deadlock detection between call chains, on one node and across nodes.
+"""Detects deadlocks between actors that wait for each other's invocations, on one node and across nodes.
 
 A chain that returns to its own actor is rejected when it is sent (:mod:`chain`). Two chains can
 also block each other: A's method invokes B while B's method invokes A. Every such cycle has an actor that waits for an

@@ -1,4 +1,4 @@
-"""Polling of the nodes that have left a static directory, to detect their return."""
+"""Polls the nodes that have left a statically configured cluster, to detect their return."""
 
 from __future__ import annotations
 

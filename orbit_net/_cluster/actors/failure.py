@@ -1,4 +1,4 @@
-"""Construction of the error responses that an invocation's caller receives."""
+"""Builds the error responses to failed actor invocations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One activation per actor under a static directory, which has no shared record of owners.
+"""Keeps an actor from running on two nodes of a statically configured cluster, which has no shared record of owners.
 
 The *primary* of an actor is the node that the hash gives when all listed nodes are active. Any other node that hosts
 it, because the primary has left or is full, is a *stand-in*. Nodes may disagree about who is active, so the hash alone

@@ -1,4 +1,4 @@
-"""The handshake by which a link verifies its peer's node ID, and the cache of peers that do not support it."""
+"""The handshake that verifies a peer's node ID on an actor stream, and a cache of the peers that do not support it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A request received on an actor stream, from its arrival until its memory is released."""
+"""Tracks a request received on the node-to-node stream of actor invocations, until its memory is released."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Routing of inbound invocations: to a local actor, or on to the node that owns it."""
+"""Routes inbound actor invocations to a local actor, or forwards them to the node that owns the actor."""
 
 from __future__ import annotations
 

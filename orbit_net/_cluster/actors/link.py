@@ -1,4 +1,4 @@
-"""A link: the multiplexed, reconnecting invocation stream to one peer node, with its queue and backpressure."""
+"""The multiplexed, reconnecting gRPC stream of actor invocations to one peer node (a *link*), with backpressure."""
 
 from __future__ import annotations
 
@@ -286,7 +286,7 @@ class AdmissionQueue:
 
 @set_module("orbit_net.messaging")
 class Link(Openable):
-    """A stream of invocations to one peer node, with many in flight and responses in any order.
+    """A stream of actor invocations to one peer node, with many in flight and responses in any order.
 
     The stream opens on the first request. If it is lost, unsent requests wait for the next connection. Sent ones are
     resent if they are idempotent, and otherwise fail with :class:`ConnectionLost`, since they may have run. If
@@ -359,7 +359,7 @@ class Link(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Start the link's task. It connects on the first request."""
+        """Start the task that runs the invocation stream. It connects to the peer on the first request."""
         await self._tasks.open()
         self._tasks.start_soon(self.run)
         return self
@@ -400,7 +400,7 @@ class Link(Openable):
             pending.lost(reason)
 
     async def run(self) -> None:
-        """Run the link until it is closed. Raises only on cancellation."""
+        """Run the invocation stream until it is closed. Raises only on cancellation."""
         try:
             with anyio.CancelScope() as self._scope:
                 if self._in_flight.closed:
@@ -504,7 +504,7 @@ class Link(Openable):
         attempts: int = 0,
         lease: int = 0,
     ) -> AwaitedInvocation:
-        """Send a request, and return it once it has a response or an error.
+        """Send a request to the peer node, wait for its response or error, and return the completed request.
 
         Callers wait in FIFO order while the link is full. If the caller is cancelled, the peer is notified, but a
         method that has started still finishes.
@@ -566,7 +566,7 @@ class Link(Openable):
         lease: int = 0,
         **old: ReplyTo,
     ) -> None:
-        """Forward another node's request. Never blocks: it is rejected if the link is full.
+        """Forward another node's request. Never blocks: it is rejected if the queue to the peer is full.
 
         Args:
             content: The request.

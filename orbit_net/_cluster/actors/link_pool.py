@@ -1,4 +1,4 @@
-"""A node's links to its peers, one per peer."""
+"""Keeps one stream of actor invocations open to each peer node."""
 
 from __future__ import annotations
 

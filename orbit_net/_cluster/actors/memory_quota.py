@@ -1,4 +1,4 @@
-"""The memory quota for unanswered invocations: size estimates, and fair sharing among peers. No I/O."""
+"""The memory quota for unanswered actor invocations: size estimates, and fair sharing among peers. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The actor node, which combines local actors, links to peers and routing."""
+"""The actor node, which hosts local actors and routes invocations to and from its peer nodes."""
 
 from __future__ import annotations
 
@@ -180,7 +180,7 @@ class ActorNode(Openable):
         idempotent: Sequence[str] = (),
         via: Sequence[NodeId] = (),
     ) -> ActorRef:
-        """Return a reference to an actor on any node.
+        """Return a handle that invokes an actor on any node.
 
         Args:
             actor_type: The type name, or the class, whose :func:`idempotent` marks then apply.
@@ -232,7 +232,7 @@ class ActorNode(Openable):
             self._invoker.close()
 
     async def announce(self) -> None:
-        """Announce this node's status to the other nodes of a static directory, skipping unreachable ones."""
+        """Announce this node's status to the reachable other nodes of a statically configured cluster."""
         timeout = self.settings.connect_timeout
         await announce(self.node_id, self.status, self.directory, timeout, self._links.channels)
 

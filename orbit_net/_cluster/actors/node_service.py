@@ -1,4 +1,4 @@
-"""The connection service of an actor node, which adds routing and status queries."""
+"""An actor node's ``orbit.shared.ConnectionService``, extended with invocation routing and node status queries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests to other nodes through ``GetConnectionInfo``.
+"""Queries other cluster nodes through the RPC ``ConnectionService.GetConnectionInfo``.
 
 Orbit-RS and earlier releases ignore the extra fields of the request, and their response reads as "nothing to report".
 """

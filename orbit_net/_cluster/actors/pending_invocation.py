@@ -1,4 +1,4 @@
-"""The outbound requests of a link, and their possible outcomes."""
+"""Tracks the actor invocations that were sent to a peer node, until each has a response or an error."""
 
 from __future__ import annotations
 

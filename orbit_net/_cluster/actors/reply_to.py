@@ -1,4 +1,4 @@
-"""The interface that receives an invocation's response, and the failure markers that nodes recognise."""
+"""The callback interface for an actor invocation's response, and the error markers that nodes recognise."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The next-hop decision for an actor stream message, as a pure function."""
+"""Decides whether an actor invocation message is handled locally or forwarded, and to which node. No I/O."""
 
 from __future__ import annotations
 

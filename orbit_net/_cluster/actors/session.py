@@ -1,4 +1,4 @@
-"""The server side of one actor stream: authenticates the peer, admits its requests and sends the responses."""
+"""The server side of one peer's stream of actor invocations: authenticates the peer, admits requests and responds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configuration of actors and of the links between nodes."""
+"""Configuration of actors and of the invocation streams between nodes."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class ActorSettings:
 @set_module("orbit_net.messaging")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSettings:
-    """Timeouts and limits of actor invocations and links. Times are seconds or :class:`~datetime.timedelta`.
+    """Timeouts and limits of actor invocations between nodes. Times are seconds or :class:`~datetime.timedelta`.
 
     Args:
         timeout: The default limit for an invocation, over all attempts.
@@ -113,7 +113,7 @@ class LinkSettings:
         instance("LinkSettings.channel", self.channel, ChannelSettings, optional=False)
 
     def channel_settings(self) -> ChannelSettings:
-        """Return ``channel`` with a receive limit that fits the largest response."""
+        """Return the channel settings ``channel`` with a receive limit that fits the largest actor response."""
         least = self.max_message + _OVERHEAD
         return replace(self.channel, max_receive_message=max(self.channel.max_receive_message, least))
 

@@ -1,4 +1,4 @@
-"""The wire form of an actor stream message, which uses the fast codec where it can."""
+"""Serializes the messages that carry actor invocations between nodes, with a fast path for common ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check that a caller is the cluster member that it claims to be."""
+"""Checks that the peer of a gRPC call is the cluster member that it claims to be."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class MemberGate:
 
     @property
     def refused(self) -> int:
-        """The number of rejections."""
+        """The number of requests that failed the membership or authorization check."""
         return self._refusals.count
 
     def objection(self, peer: Peer, node_id: NodeId, *, known: bool | None = None) -> str | None:

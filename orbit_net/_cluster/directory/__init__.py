@@ -1,1 +1,1 @@
-"""Cluster membership and actor placement."""
+"""The actor directory, which tracks the cluster's nodes and decides which node hosts each actor."""

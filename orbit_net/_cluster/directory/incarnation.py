@@ -1,4 +1,4 @@
-"""Node incarnations and actor claims, which limit how long a node may run an actor."""
+"""Ties a node's right to run actors to its membership lease, so that its actors stop when the lease ends."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from orbit_net._base.public import set_module
 
 @set_module("orbit_net.directory")
 class Incarnation:
-    """One lease of one node. Actors activated under it end with it, and no turn starts after ``until``.
+    """The lifetime of one membership lease of a node. Its actors end with it, and start no invocation after ``until``.
 
     ``until`` is a safe expiry on the event loop's clock: before it, no other node can own one of these actors. It is
     checked before each turn, because timers fire late in a paused process. Once ended, an incarnation stays ended.
@@ -23,16 +23,16 @@ class Incarnation:
         self.until = until
 
     def prolong(self, until: float) -> None:
-        """Extend the incarnation after a lease renewal, unless it has ended."""
+        """Extend the validity of the node's membership lease after a renewal, unless it has ended."""
         if self.until < until and self.until != -inf:
             self.until = until
 
     def end(self) -> None:
-        """End the incarnation permanently."""
+        """Mark the node's membership lease as ended, permanently."""
         self.until = -inf
 
     def is_over(self, now: float) -> bool:
-        """Return whether the incarnation has expired or was ended by :meth:`end`."""
+        """Return whether the node's membership lease has expired or was ended by :meth:`end`."""
         if now < self.until:
             return False
         self.until = -inf
@@ -45,7 +45,7 @@ class Incarnation:
 @set_module("orbit_net.directory")
 @dataclass(frozen=True, slots=True)
 class ActorClaim:
-    """This node's right to run one actor for as long as ``incarnation`` lasts.
+    """This node's right to run one actor for as long as its membership lease, ``incarnation``, lasts.
 
     ``fence`` is a fencing token: it is greater than that of every earlier claim on the actor, on any node.
     """

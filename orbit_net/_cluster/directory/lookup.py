@@ -1,4 +1,4 @@
-"""A wrapper that isolates the cluster layer from exceptions and invalid results of a user's directory."""
+"""Wraps a user-supplied actor directory, turning its exceptions and invalid results into cluster errors."""
 
 from __future__ import annotations
 

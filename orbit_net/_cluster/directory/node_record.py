@@ -1,4 +1,4 @@
-"""Encoding and validation of the node records that directories store, in etcd or in a log."""
+"""Encodes and validates the node descriptions that the actor directory stores."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class NodeListing(Protocol):
-    """The part of a directory that :class:`NodesResolver` uses. Those of :mod:`orbit_net.directory` implement it."""
+    """The interface that lists a cluster's nodes for :class:`NodesResolver`. The actor directories implement it."""
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
@@ -29,7 +29,7 @@ class NodeListing(Protocol):
 
 @set_module("orbit_net.client")
 class NodesResolver:
-    """A resolver whose endpoints are the active nodes of a cluster directory. Changes apply immediately.
+    """A name resolver whose endpoints are the active nodes of a cluster. Changes apply immediately.
 
     A node's hash ring position depends on its ID, not its address. Its tag ``weight`` sets its weight.
 

@@ -19,7 +19,7 @@ Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
 
 
 def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
-    """Return a placement that restricts actor types to the nodes with given tags.
+    """Return an actor placement policy that restricts actor types to the nodes with given tags.
 
     Example::
 
@@ -44,7 +44,7 @@ def can_host(info: NodeInfo, reference: AddressableReference, placement: Placeme
 
 
 def choose(reference: AddressableReference, nodes: Iterable[NodeId]) -> NodeId | None:
-    """Return the node with the highest hash of node and actor, or None if there are no nodes.
+    """Return the node for an actor by rendezvous hashing, or None if there are no nodes.
 
     Removing a node moves only its own actors, evenly to the rest (Thaler and Ravishankar, *Using name-based mappings to
     increase hit rates*, 1998).

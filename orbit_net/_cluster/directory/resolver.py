@@ -1,4 +1,4 @@
-"""The interfaces of a cluster directory."""
+"""The interfaces of the actor directory, which maps actors to nodes and nodes to addresses."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ class NodeResolver(Protocol):
 
 @set_module("orbit_net.directory")
 class Directory(NodeResolver, Protocol):
-    """The directory interface that an actor node needs: resolution, membership and status changes."""
+    """The actor directory as a node uses it: lookup of actor owners, cluster membership and node status changes."""
 
     def knows(self, node_id: NodeId) -> bool:
         """Return whether a node is a cluster member, according to local state."""
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return an actor's owner outside ``without``, moving the actor if this node owned it.
+        """Return an actor's owner among the nodes not in ``without``, moving the actor if this node owned it.
 
         Raises :class:`AddressableNotFound` if there is no eligible node.
         """
@@ -74,14 +74,14 @@ class Directory(NodeResolver, Protocol):
 
 @set_module("orbit_net.directory")
 class LeasedDirectory(Directory, Protocol):
-    """A directory in which nodes hold leases, so that an actor can move when its owner's lease expires."""
+    """An actor directory in which nodes hold leases, so that an actor can move when its owner's lease expires."""
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's claim on an actor, or None unless the actor is assigned to its current incarnation.
+        """Return this node's right to run an actor, or None unless the actor is assigned to its current lease.
 
         Called before each activation, never while the actor is active here. Raises :class:`LeaseExpired` if this node
         has no lease.
         """
 
     def incarnation_of(self, node_id: NodeId) -> int:
-        """Return the ID of a node's current incarnation, or 0 if it is unknown."""
+        """Return the ID of a node's current membership lease, or 0 if it is unknown."""

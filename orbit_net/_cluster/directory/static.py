@@ -1,4 +1,4 @@
-"""The static directory: a fixed list of nodes, which every node is given."""
+"""The static actor directory, which places actors by hashing over a node list that every node is configured with."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _REMEMBERED: Final = 65_536
 
 @set_module("orbit_net.directory")
 class StaticNodeResolver:
-    """A directory that places actors by hashing over a fixed list of nodes, without any shared state.
+    """An actor directory that places actors by hashing over a fixed list of nodes, without any shared state.
 
     A draining node notifies the others directly, and messages are rerouted until all know. An
     :class:`~orbit_net.messaging.ActorNode` then polls it until it returns. The actors of a *crashed* node do not move,
@@ -101,7 +101,7 @@ class StaticNodeResolver:
         return node_id in self._nodes
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the target of a listed node. Raises :class:`NodeNotFound`."""
+        """Return the gRPC address of a listed node. Raises :class:`NodeNotFound`."""
         info = self._nodes.get(node_id)
         if info is None:
             raise NodeNotFound(f"the node {node_id} is not among the {len(self._nodes)} listed nodes")
@@ -118,7 +118,7 @@ class StaticNodeResolver:
         return owner
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Return the node that the hash selects outside ``without``, and skip those nodes for this actor from now on.
+        """Return an actor's node by hash, excluding the nodes in ``without`` for this actor now and in future.
 
         Raises :class:`AddressableNotFound` if there is no other node.
         """
@@ -174,7 +174,7 @@ class StaticNodeResolver:
         return info is None or info.capabilities.has_room(active)
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Skip ``node_id`` for this actor, which it has forwarded, until that node announces ACTIVE again."""
+        """Stop choosing ``node_id``, which forwarded an invocation, for this actor until it announces ACTIVE again."""
         self._pass_over(reference, (self._sent_away.get(reference, frozenset()) | {node_id}) - {found})
 
     def _pass_over(self, reference: AddressableReference, nodes: frozenset[NodeId]) -> None:
@@ -182,7 +182,7 @@ class StaticNodeResolver:
         self._owners.pop(reference, None)
 
     def forget(self, reference: AddressableReference) -> None:
-        """Do nothing: placement follows from the list alone."""
+        """Do nothing: actor placement depends only on the node list, so nothing is cached."""
 
     async def release(self, reference: AddressableReference) -> None:
         """Do nothing: a static directory records no ownership."""

@@ -1,4 +1,4 @@
-"""The subscribers to a directory's node status changes."""
+"""Notifies the subscribers of the actor directory when a node's status changes."""
 
 from __future__ import annotations
 

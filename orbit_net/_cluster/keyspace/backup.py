@@ -1,4 +1,4 @@
-"""The key space's backup file format: a snapshot followed by a SHA-256 checksum, as in etcd."""
+"""The backup file format of the etcd-compatible store: a snapshot followed by a SHA-256 checksum, as in etcd."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def read_backup(path: Path) -> Keyspace:
-    """Load a key space from a snapshot file.
+    """Load an etcd-compatible key-value store from a snapshot file.
 
     Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or not ours.
     Snapshots made by etcd itself are not supported.

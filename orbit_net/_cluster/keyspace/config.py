@@ -1,4 +1,4 @@
-"""Configuration of the key space server."""
+"""Configuration of the etcd-compatible key-value server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from orbit_net._base.validation import Seconds, seconds, settle, wholes
 @set_module("orbit_net.keyspace")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyspaceConfig:
-    """Limits of the key space, which is kept in memory. Times are seconds or :class:`~datetime.timedelta`.
+    """Limits of the in-memory, etcd-compatible store. Times are seconds or :class:`~datetime.timedelta`.
 
     Args:
         history: Revisions to retain for reads and watches. Beyond it, the leader compacts the older half.

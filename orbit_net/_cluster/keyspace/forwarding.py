@@ -1,4 +1,4 @@
-"""Forwarding of writes and linearizable reads to the Raft leader."""
+"""Forwards etcd writes and linearizable reads to the Raft leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leader change notifications for the key space's lessor, compactor and watches."""
+"""Notifies the etcd-compatible server's lease expiry, compaction and watches when the Raft leader changes."""
 
 from __future__ import annotations
 

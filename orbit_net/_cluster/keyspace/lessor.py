@@ -1,4 +1,4 @@
-"""The lessor: renews leases and revokes expired ones while this node is the leader."""
+"""Renews etcd leases and revokes expired ones while this node is the Raft leader (etcd's *lessor*)."""
 
 from __future__ import annotations
 

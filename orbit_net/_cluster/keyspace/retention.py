@@ -1,4 +1,4 @@
-"""Automatic compaction of the key space's history."""
+"""Compacts the revision history of the etcd-compatible store automatically."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Value types of the cluster (IDs, references, leases, messages) and their protobuf converters."""
+"""Value types of the cluster (IDs, actor references, leases, messages) and their protobuf converters."""

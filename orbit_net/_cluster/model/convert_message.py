@@ -1,4 +1,4 @@
-"""Protobuf converters for the messages of the actor stream."""
+"""Protobuf converters for the messages that carry actor invocations between nodes."""
 
 from __future__ import annotations
 
@@ -55,12 +55,12 @@ class InvocationReasonConverter:
 
     @staticmethod
     def to_proto(reason: InvocationReason) -> InvocationReasonProto:
-        """Encode an invocation reason."""
+        """Encode the reason (new or rerouted) of an actor invocation."""
         return InvocationReasonProto(int(reason))
 
     @staticmethod
     def from_proto(message: InvocationReasonProto) -> InvocationReason:
-        """Decode an invocation reason. An unknown value is an error."""
+        """Decode the reason (new or rerouted) of an actor invocation. An unknown value is an error."""
         return number_of(InvocationReason, "InvocationReasonProto", message)
 
 
@@ -70,7 +70,7 @@ class InvocationConverter:
 
     @staticmethod
     def to_proto(invocation: Invocation) -> InvocationRequestProto:
-        """Encode an invocation."""
+        """Encode an actor invocation."""
         return InvocationRequestProto(
             reference=AddressableReferenceConverter.to_proto(invocation.reference),
             method=invocation.method,
@@ -83,7 +83,7 @@ class InvocationConverter:
 
     @staticmethod
     def from_proto(message: InvocationRequestProto) -> Invocation:
-        """Decode an invocation. Its arguments stay unparsed JSON text."""
+        """Decode an actor invocation. Its arguments stay unparsed JSON text."""
         field = "InvocationRequestProto.reference"
         reference = required(field, AddressableReferenceConverter.from_proto, message.reference)
         reason = required("InvocationRequestProto.reason", InvocationReasonConverter.from_proto, message.reason)
@@ -111,7 +111,7 @@ class MessageTargetConverter:
 
     @staticmethod
     def to_proto(target: Target) -> MessageTargetProto:
-        """Encode a message target."""
+        """Encode the destination of a node-to-node message."""
         if isinstance(target, Unicast):
             unicast = MessageTargetProtoUnicast(target=NodeIdConverter.to_proto(target.target))
             return MessageTargetProto(unicast_target=unicast)
@@ -120,7 +120,7 @@ class MessageTargetConverter:
 
     @staticmethod
     def from_proto(message: MessageTargetProto) -> Target:
-        """Decode a message target."""
+        """Decode the destination of a node-to-node message."""
         unicast, routed = message.unicast_target, message.routed_unicast_target
         if unicast is not None:
             field = "MessageTargetProto.unicast_target.target"
@@ -143,7 +143,7 @@ class MessageContentConverter:
 
     @staticmethod
     def to_proto(content: Content) -> MessageContentProto:
-        """Encode a message's content."""
+        """Encode the payload of a node-to-node message."""
         match content:
             case Invocation():
                 return MessageContentProto(invocation_request=InvocationConverter.to_proto(content))
@@ -163,7 +163,7 @@ class MessageContentConverter:
 
     @staticmethod
     def from_proto(message: MessageContentProto) -> Content:
-        """Decode a message's content."""
+        """Decode the payload of a node-to-node message."""
         name = "MessageContentProto"
         if message.invocation_request is not None:
             field = f"{name}.invocation_request"
@@ -189,7 +189,7 @@ class MessageConverter:
 
     @staticmethod
     def to_proto(message: Message) -> MessageProto:
-        """Encode a message."""
+        """Encode a node-to-node message."""
         source, target = message.source, message.target
         return MessageProto(
             message_id=message.message_id,
@@ -201,7 +201,7 @@ class MessageConverter:
 
     @staticmethod
     def from_proto(message: MessageProto) -> Message:
-        """Decode a message. The source and target are optional, and the content is required."""
+        """Decode a node-to-node message. The source and target are optional, and the content is required."""
         source, target = message.source, message.target
         content = required("MessageProto.content", MessageContentConverter.from_proto, message.content)
         origin = None if source is None else required("MessageProto.source", NodeIdConverter.from_proto, source)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.model")
 class NodeStatus(IntEnum):
-    """The lifecycle state of a node, which advances in this order. Only an ACTIVE node gets new actors."""
+    """The lifecycle state of a cluster node: ACTIVE, then DRAINING, then STOPPED. Only ACTIVE nodes get new actors."""
 
     ACTIVE = 0
     DRAINING = 1

@@ -1,4 +1,4 @@
-"""The messages of the actor stream between nodes: invocations, results and routing targets."""
+"""The messages that nodes exchange to invoke actors: invocations, results and destinations."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def context_of(pairs: Collection[Any]) -> tuple[tuple[str, str], ...]:
 
 @set_module("orbit_net.model")
 class InvocationReason(IntEnum):
-    """Whether an invocation is new or rerouted. The values match the protobuf enum."""
+    """Whether an actor invocation is new or forwarded by another node. The values match the protobuf enum."""
 
     INVOCATION = 0
     REROUTED = 1
@@ -96,7 +96,7 @@ class Invocation:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InvocationValue:
-    """The value that a method returned, as JSON."""
+    """The value that an actor method returned, as JSON."""
 
     value: str
 
@@ -144,7 +144,7 @@ Content: TypeAlias = Failure | InfoRequest | InfoResponse | Invocation | Invocat
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Unicast:
-    """A message target that is one directly reachable node."""
+    """The destination of a node-to-node message that is sent directly to one node."""
 
     target: NodeId
 
@@ -152,7 +152,7 @@ class Unicast:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class RoutedUnicast:
-    """A message target with a source route: the next hop is first, and the destination last."""
+    """The destination of a node-to-node message as a source route: the next hop first, the final node last."""
 
     targets: tuple[NodeId, ...]
 
@@ -169,7 +169,7 @@ Target: TypeAlias = Unicast | RoutedUnicast
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A request or response on the actor stream. A response repeats the ``message_id`` of its request.
+    """A request or response between actor nodes. A response repeats the ``message_id`` of its request.
 
     ``source`` and ``target`` may be None if the stream implies them. ``attempts`` counts earlier delivery attempts.
     """

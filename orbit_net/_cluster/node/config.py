@@ -1,4 +1,4 @@
-"""The configuration of a node."""
+"""The configuration of a cluster node, loaded from code, a TOML file and the environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node's actor directory: the static peer list, or etcd or the Raft key space, joined in the background."""
+"""Creates and joins a node's actor directory, which is a static peer list, etcd, or the built-in Raft-backed store."""
 
 from __future__ import annotations
 

@@ -263,7 +263,7 @@ class OrbitNode(Openable):
                 _log.info("%s has stopped", self.node_id, extra={"node": str(self.node_id)})
 
     async def wait_ready(self) -> None:
-        """Wait until the node has joined the directory and Raft, if it is enabled, has a leader."""
+        """Wait until the node has joined the actor directory and, if Raft is enabled, a leader is known."""
         self._check()
         await self._readiness.wait_ready()
 

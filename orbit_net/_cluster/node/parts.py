@@ -1,4 +1,4 @@
-"""Builds a node's components (directory, actors, transactions, Raft) from its configuration."""
+"""Builds a node's components (actor directory, actors, transactions, Raft) from its configuration."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ def new_transport(config: NodeConfig) -> GrpcRaftTransport:
 
 
 def server_settings(config: NodeConfig) -> ServerSettings:
-    """Return the server settings. Unset values follow the transport settings that the other nodes use."""
+    """Return a node's gRPC server settings. Unset values follow the transport settings that the other nodes use."""
     matching, given = ServerSettings.matching(config.transport), config.server
     keepalive = given.keepalive
     return replace(

@@ -1,4 +1,4 @@
-"""Direct requests to the other nodes, which need neither the directory nor a Raft majority."""
+"""Queries the other cluster nodes directly, which works without the actor directory or a Raft majority."""
 
 from __future__ import annotations
 

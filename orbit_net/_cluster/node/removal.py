@@ -1,4 +1,4 @@
-"""Keeps actors off a node that is not a member of its Raft cluster."""
+"""Stops a node from hosting actors while it is not a member of its Raft cluster."""
 
 from __future__ import annotations
 

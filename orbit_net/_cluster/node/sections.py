@@ -1,4 +1,4 @@
-"""The node-level sections of the configuration. The other sections are the components' own settings classes."""
+"""The node-level sections of a cluster node's configuration, such as ``[node]``, ``[security]`` and ``[drain]``."""
 
 from __future__ import annotations
 

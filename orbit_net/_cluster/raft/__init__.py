@@ -1,1 +1,1 @@
-"""Raft consensus: the sans-IO core, and its driver, storage and gRPC transport."""
+"""Raft consensus: the sans-IO algorithm, the task that runs it, storage and gRPC transport."""

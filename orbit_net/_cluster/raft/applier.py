@@ -1,4 +1,4 @@
-"""Applies committed entries and snapshots to the state machine, in bounded batches."""
+"""Applies committed Raft entries and snapshots to the state machine, in bounded batches."""
 
 from __future__ import annotations
 

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class HeartBeat:
-    """A no-op command, encoded as ``"HeartBeat"``."""
+    """A no-op Raft command, encoded as ``"HeartBeat"``."""
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class ElectLeader:
-    """A command that announces a leader to the application: ``{"ElectLeader": {"key": …, "namespace": …}}``."""
+    """A Raft command that announces a leader to the application: ``{"ElectLeader": {"key": …, "namespace": …}}``."""
 
     node_id: NodeId
 
@@ -31,7 +31,7 @@ class ElectLeader:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class CoordinatorAssignment:
-    """A command that assigns a transaction to a coordinator node."""
+    """A Raft command that assigns a transaction to a coordinator node."""
 
     transaction_id: str
     coordinator: NodeId
@@ -40,7 +40,7 @@ class CoordinatorAssignment:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class NodeJoin:
-    """A command that adds a member, with its address."""
+    """A Raft command that adds a member, with its address."""
 
     node_id: NodeId
     address: str = ""
@@ -49,7 +49,7 @@ class NodeJoin:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class NodeLeave:
-    """A command that removes a member."""
+    """A Raft command that removes a member."""
 
     node_id: NodeId
 
@@ -57,7 +57,7 @@ class NodeLeave:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class UserCommand:
-    """An application-defined command: any other JSON value."""
+    """An application-defined Raft command: any other JSON value."""
 
     value: Any
 
@@ -66,7 +66,7 @@ RaftCommand: TypeAlias = HeartBeat | ElectLeader | CoordinatorAssignment | NodeJ
 
 
 def encode_command(command: RaftCommand) -> bytes:
-    """Return the JSON text of a command; raises :class:`EncodeError` for a value that JSON cannot hold."""
+    """Return the JSON text of a Raft command; raises :class:`EncodeError` for a value that JSON cannot hold."""
     match command:
         case UserCommand(value):  # the common case first
             pass
@@ -89,7 +89,7 @@ def encode_command(command: RaftCommand) -> bytes:
 
 
 def decode_command(data: bytes) -> RaftCommand:
-    """Decode a command. Raises :class:`DecodeError` for invalid JSON, or a known command with wrong fields."""
+    """Decode a Raft command. Raises :class:`DecodeError` for invalid JSON, or a known command with wrong fields."""
     try:
         value = read_json(data, allow_nan=True)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""Conversion between the Raft core's messages and the ``orbit.consensus`` protobuf messages."""
+"""Conversion between the Raft algorithm's internal messages and the ``orbit.consensus`` protobuf messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The task that drives the Raft core: feeds it messages and ticks, and executes each ``Ready``."""
+"""The task that runs the sans-IO Raft algorithm: feeds it messages and ticks, and performs its writes and sends."""
 
 from __future__ import annotations
 

@@ -189,7 +189,7 @@ class GrpcRaftTransport(Openable):
         self._channels = self._new_factory()
 
     async def open(self) -> Self:
-        """Keep the connections of unary calls open until :meth:`aclose`, even while no node runs on this transport."""
+        """Keep the channels for unary Raft calls open until :meth:`aclose`, even while no Raft node is running."""
         if self._calls is not None:
             raise ConfigurationError("the transport is already open: it is running, or inside 'async with'")
         self._calls = await CallChannels(self._channels).open()
@@ -273,7 +273,7 @@ class GrpcRaftTransport(Openable):
         return peer
 
     def check_address(self, address: str) -> None:
-        """Raise :class:`ConfigurationError` for a malformed address, or for plain text where there is ``tls``."""
+        """Raise :class:`ConfigurationError` for a malformed address, or a plaintext one when ``tls`` is set."""
         parse_address(address)
         self._channels.credentials(address)
 

@@ -1,4 +1,4 @@
-"""A replicated dict: an example state machine, also used by benchmarks and tests."""
+"""A replicated dict: an example Raft state machine, also used by benchmarks and tests."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ class ReplicatedKeyValue:
         self._store = store
 
     async def put(self, key: str, value: Any) -> int:
-        """Set a value; return the index of the entry."""
+        """Set a value; return the index of its Raft log entry."""
         applied = await self._consensus.propose(UserCommand({"Put": {"key": key, "value": value}}))
         return applied.index
 

@@ -1,4 +1,4 @@
-"""Routing of outgoing Raft messages: responses use the incoming call, and requests use the transport."""
+"""Routes outgoing Raft messages: a response goes back on the RPC of its request, and requests use the transport."""
 
 from __future__ import annotations
 

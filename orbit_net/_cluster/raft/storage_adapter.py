@@ -1,4 +1,4 @@
-"""Support for a user's storage that follows the first version of the ``Storage`` protocol."""
+"""Adapts a user's Raft storage that implements the first version of the ``Storage`` protocol."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interface by which a cluster node decides whether its participants may use their log."""
+"""The interface by which a node blocks two-phase commit until its participant log is verified as the expected one."""
 
 from __future__ import annotations
 

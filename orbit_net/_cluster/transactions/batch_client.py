@@ -1,4 +1,4 @@
-"""The client side of the transaction exchange: one stream per node that batches many transactions' messages."""
+"""The client of the gRPC stream that batches the two-phase commit messages of many transactions to one node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The server side of the transaction exchange: receives and answers many transactions' messages per frame."""
+"""The server of the gRPC stream that batches the two-phase commit messages of many transactions."""
 
 from __future__ import annotations
 

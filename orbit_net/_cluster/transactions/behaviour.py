@@ -1,4 +1,4 @@
-"""The interfaces that transaction participants implement, and a registry for them."""
+"""The interfaces that two-phase commit participants implement, and a registry for them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class TransactionParticipant(Protocol):
 @set_module("orbit_net.transactions")
 @runtime_checkable
 class ReadableParticipant(TransactionParticipant, Protocol):
-    """A participant whose state transactions can read. For an ``orbit.read`` operation, its vote includes the state."""
+    """A two-phase commit participant with readable state. Its vote on an ``orbit.read`` operation carries the state."""
 
     async def read(self) -> str:
         """Return the committed state as JSON."""
@@ -50,13 +50,13 @@ class ReadableParticipant(TransactionParticipant, Protocol):
 
 @set_module("orbit_net.transactions")
 class Participants(Protocol):
-    """The interface by which the transaction service finds the participants of its node."""
+    """The interface by which the transaction service finds the two-phase commit participants on its node."""
 
     def find(self, reference: AddressableReference) -> TransactionParticipant | None:
-        """Return the participant for a reference whose key is in text form, or None."""
+        """Return the transaction participant for an actor (its type, and its key as text), or None."""
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
-        """Yield the participants that may know the transaction."""
+        """Yield the participants that may have a record of the transaction."""
 
     @property
     def serving(self) -> bool:
@@ -65,13 +65,13 @@ class Participants(Protocol):
 
 @set_module("orbit_net.transactions")
 class ParticipantRegistry:
-    """A registry of application-defined participants, by actor reference. Keys are compared in text form."""
+    """A registry of user-defined two-phase commit participants, by actor type and key. Keys are compared as text."""
 
     def __init__(self) -> None:
         self._participants: dict[AddressableReference, TransactionParticipant] = {}
 
     def add(self, reference: AddressableReference, participant: TransactionParticipant) -> None:
-        """Register ``participant`` to receive the messages for ``reference``."""
+        """Register ``participant`` to receive the transaction messages for the actor ``reference``."""
         self._participants[as_text(reference)] = participant
 
     def remove(self, reference: AddressableReference) -> None:
@@ -79,7 +79,7 @@ class ParticipantRegistry:
         self._participants.pop(as_text(reference), None)
 
     def find(self, reference: AddressableReference) -> TransactionParticipant | None:
-        """Return the participant with this name, or None."""
+        """Return the transaction participant that is registered for an actor, or None."""
         return self._participants.get(as_text(reference))
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:

@@ -1,4 +1,4 @@
-"""The two-phase commit coordinator: the application's transaction API, on top of the core, its log and a sender."""
+"""The two-phase commit coordinator as applications use it: begins, commits and aborts transactions."""
 
 from __future__ import annotations
 
@@ -540,7 +540,7 @@ class TransactionCoordinator(Openable):
         opened.state, opened.states = waiter.result(), waiter.states
 
     def attempts(self, *, within: Timeout = None) -> Attempts:
-        """Retry a transaction after a conflict or while a participant is unreachable, for ``within`` (default 30 s).
+        """Yield attempts at a transaction, retrying conflicts and unreachable actors for ``within`` (default 30 s).
 
         Each attempt is a :meth:`transaction`. After a ``retryable`` error the loop continues with jittered backoff;
         other errors propagate. Lock priority rises with each attempt, which prevents starvation.

@@ -1,4 +1,4 @@
-"""The driver that coordinators and participants share: it persists, sends and times what their cores return."""
+"""Runs a sans-IO two-phase commit state machine: persists its records, sends its messages and sets its timers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The hooks by which a cluster node guards, exports and imports the state of a :class:`TransactionNode`.
+"""Hooks by which a cluster node guards, exports and imports the two-phase commit state of a :class:`TransactionNode`.
 
 They are private members of the coordinator and the participants, so that they stay out of the public API.
 """

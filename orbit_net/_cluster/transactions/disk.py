@@ -174,7 +174,9 @@ def _pieces(records: Iterator[AnyRecord]) -> Iterator[bytes]:
 
 @set_module("orbit_net.transactions")
 class DiskLog(_DiskRecords):
-    """A coordinator's decision log on disk. It keeps each commit decision until all participants acknowledge it.
+    """A two-phase commit coordinator's log on disk.
+
+    It keeps each commit decision until all participants acknowledge it.
 
     Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageDamaged` with a remedy. ``writes`` counts
     the batches, each with one sync. ``files`` and ``random`` are for simulations.
@@ -203,7 +205,7 @@ class DiskLog(_DiskRecords):
 
 @set_module("orbit_net.transactions")
 class DiskVoteLog(_DiskRecords):
-    """The vote log of a node's participants on disk: in-doubt votes, actor states and the history of commits.
+    """The on-disk log of a node's two-phase commit participants: in-doubt votes, actor states and recent commits.
 
     A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, a
     ``votes.db`` of format 1 beside it is migrated. Otherwise it behaves like :class:`DiskLog`.

@@ -1,4 +1,4 @@
-"""Reader of transaction logs of format 1, which are SQLite databases, for their migration.
+"""Reads transaction logs in the first on-disk format (format 1, SQLite databases), to migrate them.
 
 Transaction IDs of format 1 have no log ID and no number. They keep 0 for both, so they are ordered by their creation
 time as before, and their coordinator still presumes that one without a decision is aborted.

@@ -1,4 +1,4 @@
-"""The gRPC sender of transaction messages."""
+"""Sends two-phase commit messages to other nodes over gRPC."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId | None = None,
         timeout: Timeout = None,
     ) -> BroadcastResult:
-        """Send a message to many actors, with one request per node and 1,000 targets, to all nodes concurrently.
+        """Send a message to many actors, to all their nodes concurrently, with up to 1,000 actors per request.
 
         Each node receives only its own actors' operations. Failures are reported per target in the result, whose
         ``raise_for_failures()`` raises them. If no target is reached, a warning is logged, at most once a minute. If

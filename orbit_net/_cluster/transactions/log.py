@@ -1,4 +1,4 @@
-"""The interfaces of decision logs and vote logs, and their in-memory implementations."""
+"""The log interfaces of two-phase commit coordinators and participants, and their in-memory implementations."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class DecisionLog(Protocol):
-    """The interface of a coordinator's log. Methods are called one at a time and raise :class:`StorageError`.
+    """The log interface of a two-phase commit coordinator.
+
+    Methods are called one at a time and raise :class:`StorageError`.
 
     If ``blocking`` is true, they are called from a worker thread.
     """
@@ -55,7 +57,7 @@ class DecisionLog(Protocol):
 
 @set_module("orbit_net.transactions")
 class VoteLog(Protocol):
-    """The interface of the log of a node's participants. It has the same contract as :class:`DecisionLog`."""
+    """The log interface of a node's two-phase commit participants, with the contract of :class:`DecisionLog`."""
 
     blocking: bool
 
@@ -78,7 +80,7 @@ class VoteLog(Protocol):
 
 @set_module("orbit_net.transactions")
 class MemoryLog:
-    """A decision log in memory, which does not survive the process. ``writes`` counts the batches.
+    """A transaction coordinator's log in memory, which does not survive the process. ``writes`` counts the batches.
 
     ``random`` is the source of the log ID. After a restart the ID differs, so earlier transactions are reported as
     UNKNOWN and not as aborted.
@@ -125,7 +127,7 @@ class MemoryLog:
 
 @set_module("orbit_net.transactions")
 class MemoryVoteLog:
-    """A vote log in memory, which does not survive the process. ``writes`` counts the batches."""
+    """A transaction participants' log in memory, which does not survive the process. ``writes`` counts the batches."""
 
     blocking = False
     checkpoint_due = False

@@ -1,4 +1,4 @@
-"""A transaction node, which assembles the sender, participants, coordinator and gRPC service."""
+"""Assembles a node's two-phase commit components: message sender, participants, coordinator and gRPC service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transaction participants with durable votes and states: the core, its vote log and its queries to coordinators."""
+"""Two-phase commit participants that persist their votes and states, and query coordinators when in doubt."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ _MAX_IN_FLIGHT = 1_000
 
 @set_module("orbit_net.transactions")
 class DurableParticipants(Openable):
-    """The transactional actors of one node. Each has a :class:`Behaviour` and a state in the vote log.
+    """The actors of one node that take part in two-phase commit, each with a :class:`Behaviour` and a durable state.
 
     An actor is locked from its yes vote until the decision. A conflicting transaction waits, or gets a retryable no if
     it may be in a deadlock. Use it with ``async with``, which recovers the log.
@@ -238,7 +238,7 @@ class DurableParticipants(Openable):
     # --- actors ----------------------------------------------------------------------------------
 
     def find(self, reference: AddressableReference) -> DurableParticipant | None:
-        """Return the participant for a reference, or None if its type is not registered."""
+        """Return the transaction participant for an actor, or None if its type is not registered."""
         # Actors exist implicitly, with their initial state until a commit changes it.
         return DurableParticipant(self, reference) if reference.addressable_type in self._behaviours else None
 
@@ -399,7 +399,7 @@ class DurableParticipants(Openable):
         _log.warning("%s is %s on %s: %s", transaction_id, kind.name, self.node_id, reason)
 
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
-        """Return an actor's durable state of a transaction, or None if it does not know it."""
+        """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
         self._check()
         state = self._core.status(actor, transaction_id)
         await self._driver.sync()

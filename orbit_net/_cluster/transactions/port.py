@@ -1,4 +1,4 @@
-"""The interface of a coordinator, as the transaction service uses it."""
+"""The interface by which the gRPC transaction service calls the local two-phase commit coordinator."""
 
 from __future__ import annotations
 

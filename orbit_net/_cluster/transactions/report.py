@@ -1,4 +1,4 @@
-"""A coordinator's status report of one transaction."""
+"""A two-phase commit coordinator's status report of one transaction."""
 
 from __future__ import annotations
 

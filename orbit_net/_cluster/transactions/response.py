@@ -1,4 +1,4 @@
-"""Decoding of the per-target results in transaction service responses."""
+"""Decodes each addressed actor's result from the responses of the gRPC transaction service."""
 
 from __future__ import annotations
 

@@ -141,7 +141,10 @@ class TransactionService(TransactionServiceBase):
     # --- rpcs ------------------------------------------------------------------------------------
 
     async def send_transaction_message(self, request: TransactionMessageRequest) -> TransactionMessageResponse:
-        """Deliver one message. Fails with INVALID_ARGUMENT if it is malformed, or NOT_FOUND for an unknown target."""
+        """Deliver one two-phase commit message.
+
+        Fails with INVALID_ARGUMENT if it is malformed, or NOT_FOUND for an unknown target.
+        """
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
         reference = target_of(Target(actor_type=request.target_actor_type, actor_key=request.target_actor_key))
         if self._elsewhere(reference, message):
@@ -150,7 +153,7 @@ class TransactionService(TransactionServiceBase):
         return await self._deliver(reference, own, sender, inline=request.inline_reply)
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
-        """Deliver one message to several targets concurrently, and return each one's result.
+        """Deliver one two-phase commit message to several actors concurrently, and return each one's result.
 
         Fails with INVALID_ARGUMENT if it is malformed or has more than 1,000 targets.
         """

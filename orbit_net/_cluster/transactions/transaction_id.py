@@ -25,7 +25,7 @@ _UINT64: Final = 1 << 64
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionId(Hashed):
-    """The identity of a transaction. The last three numbers are 0 in messages from Orbit-RS.
+    """The ID of a distributed transaction. Its log ID, number and attempt count are 0 if it comes from Orbit-RS.
 
     Args:
         id: A UUID in text form.
@@ -92,7 +92,7 @@ class TransactionId(Hashed):
 
     @property
     def place(self) -> int:
-        """The position in the coordinator's order: the sequence number, or without a log ID the creation time."""
+        """The sort key among a coordinator's transactions: the sequence number, or else the creation time."""
         return self.number if self.log_id else self.created_at
 
     @property

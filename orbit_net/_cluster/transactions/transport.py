@@ -76,7 +76,7 @@ def is_by_hand(sender: TransactionMessageSender | None, transaction_id: Transact
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """The outcome of a transaction message for one target: an ``error``, a ``reply``, or both for a rejection.
+    """The outcome of a transaction message for one addressed actor: an ``error``, a ``reply``, or both for a rejection.
 
     ``processing_time`` is the receiver's processing time in seconds.
     """
@@ -89,32 +89,32 @@ class Delivery:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class BroadcastResult:
-    """The outcome of a broadcast, for each target."""
+    """The outcome of sending one transaction message to several actors, for each actor."""
 
     deliveries: Mapping[AddressableReference, Delivery]
 
     @property
     def succeeded(self) -> tuple[AddressableReference, ...]:
-        """The targets that accepted the message."""
+        """The actors that accepted the transaction message."""
         return tuple(target for target, delivery in self.deliveries.items() if delivery.error is None)
 
     @property
     def failed(self) -> Mapping[AddressableReference, OrbitError]:
-        """The error of each target that failed."""
+        """The error of each actor for which the broadcast failed."""
         return {target: each.error for target, each in self.deliveries.items() if each.error is not None}
 
     @property
     def reached_nobody(self) -> bool:
-        """Whether there were targets and all of them failed."""
+        """Whether the broadcast addressed at least one actor, and failed for all of them."""
         return bool(self.deliveries) and len(self.failed) == len(self.deliveries)
 
     def counts(self) -> dict[str, int]:
-        """Return how many targets were ``delivered`` and how many ``failed``."""
+        """Return the number of actors to which the broadcast was ``delivered``, and for which it ``failed``."""
         failed = len(self.failed)
         return {"delivered": len(self.deliveries) - failed, "failed": failed}
 
     def raise_for_failures(self) -> None:
-        """Raise the first target's error, with a note that lists all failures. Does nothing if there were none."""
+        """Raise the first actor's error, with a note that lists all failures. Does nothing if there were none."""
         for error in self.failed.values():
             # This method may be called repeatedly, and raises the same object.
             if str(self) not in getattr(error, "__notes__", ()):
@@ -169,7 +169,7 @@ class TransactionMessageSender(Protocol):
         node: NodeId | None = None,
         timeout: float | None = None,
     ) -> TransactionMessage | None:
-        """Send a message to one target, on ``node`` if known, and return its reply. Raises :class:`OrbitError`."""
+        """Send a message to one actor, on ``node`` if known, and return its reply. Raises :class:`OrbitError`."""
 
     async def broadcast_message(
         self,
@@ -179,4 +179,4 @@ class TransactionMessageSender(Protocol):
         node: NodeId | None = None,
         timeout: float | None = None,
     ) -> BroadcastResult:
-        """Send a message to all targets and return each one's outcome. A target's failure is not raised."""
+        """Send a message to several actors and return each one's outcome. Individual failures are not raised."""

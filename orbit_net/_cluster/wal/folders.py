@@ -1,4 +1,4 @@
-"""The check that every store runs on its folder before it writes anything there.
+"""Checks that a storage folder holds only data that this version recognises, before anything is written there.
 
 - A newer format is rejected.
 - A folder that holds the store's data is opened. Other files in it are ignored and never changed.

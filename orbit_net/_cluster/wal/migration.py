@@ -1,4 +1,4 @@
-"""Crash-safe migration of files of format 1 into a record log.
+"""Migrates Raft and transaction files from the first on-disk format into a write-ahead log, safely across crashes.
 
 The originals go into a subfolder of the log's directory. Its name is the state of the migration:
 

@@ -184,7 +184,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return stream is not None and bool(stream.inbox)
 
     def retype(self, message_type: type[Any]) -> bool:
-        """Switch to a wire-compatible message class. Return False if hooks, listeners or a custom codec prevent it.
+        """Switch the call to a wire-compatible message class. Return False if hooks, listeners or a codec prevent it.
 
         :meta private:
         """
@@ -290,7 +290,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             await stream.room()
 
     def send_nowait(self, message: Request) -> bool:
-        """Start the call with its only request message from a plain function, if that needs no waiting.
+        """Start the call with its only request message without ``await``, if that needs no waiting.
 
         Return False if the call has to wait for a connection, interceptors or hedging: then pass the message to
         :meth:`send_message`. Raises the same errors as that.

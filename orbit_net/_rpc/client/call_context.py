@@ -1,4 +1,4 @@
-"""The channel state that calls depend on."""
+"""The settings and shared state that a client channel passes to each of its calls."""
 
 from __future__ import annotations
 

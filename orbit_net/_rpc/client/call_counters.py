@@ -1,4 +1,4 @@
-"""Counters of started, succeeded and failed calls, shared by connection pools and channelz."""
+"""Counters of started, succeeded and failed gRPC calls, shared by connection pools and channelz."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class CallStats:
             self._sampled = True
 
     def watch(self, watcher: Watcher | None) -> Watcher:
-        """Return a watcher that counts one call here and forwards its events to ``watcher``."""
+        """Return a callback object that counts one call in these statistics and forwards its events to ``watcher``."""
         # A pool's watcher already updates these counters.
         return _Counted(self, watcher) if watcher is None or getattr(watcher, "tally", None) is not self else watcher
 

@@ -342,7 +342,7 @@ class Channel(compat.CallMaker, Openable):
         return self.open_nowait()
 
     def open_nowait(self) -> Self:
-        """Do what :meth:`open` does, from a plain function that runs in a task of the event loop."""
+        """Open the channel without ``await``, from synchronous code that runs in a task of the event loop."""
         if self._tasks is not None or self.state is Connectivity.SHUTDOWN:
             raise entered_twice("a channel")
         compat.install()

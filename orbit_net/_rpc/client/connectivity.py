@@ -1,4 +1,4 @@
-"""Connectivity states, and waiting for them to change."""
+"""The connectivity states of gRPC channels, and waiting for them to change."""
 
 from __future__ import annotations
 

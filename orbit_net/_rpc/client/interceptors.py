@@ -116,7 +116,10 @@ class OutgoingCall:
         self._stream.on_end(hook)
 
     async def send(self) -> None:
-        """Send the request headers: the last step of the chain. Raises :class:`LocalProtocolError` if repeated."""
+        """Send the request headers: the interceptor chain's last step.
+
+        Raises :class:`LocalProtocolError` if repeated.
+        """
         if self.opened:
             raise LocalProtocolError(
                 f"an interceptor called next() more than once for {self.method}; use a retry policy"

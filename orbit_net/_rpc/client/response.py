@@ -1,4 +1,4 @@
-"""Parsing of a response's status from its headers and trailers. The result is cached on the header block.
+"""Parses the gRPC status from a response's headers and trailers, and caches it with the decoded headers.
 
 Source: PROTOCOL-HTTP2 "Responses", *http-grpc-status-mapping*.
 """

@@ -1,4 +1,4 @@
-"""Channel settings."""
+"""The settings of a gRPC client channel, including its limits on retries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The base class of generated stubs, and the objects that their methods return."""
+"""The base class of generated client stubs, and the objects that their methods return."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ Reply = TypeVar("Reply")
 
 @set_module("orbit_net.sync")
 class CallInfo:
-    """The metadata, status and peer of a call. They never block, and stay available after the call has ended."""
+    """The metadata, status and peer of a call.
+
+    Reading them never blocks, and they stay available after the call has ended.
+    """
 
     __slots__ = ("_call",)
 

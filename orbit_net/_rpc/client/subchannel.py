@@ -252,7 +252,10 @@ class Subchannel:
             self._connect()
 
     def demand(self) -> bool:
-        """Shorten the backoff as far as ``BackoffPolicy.on_demand`` allows. Return whether that ended it."""
+        """Shorten the reconnect backoff as far as ``BackoffPolicy.on_demand`` allows.
+
+        Return whether it has now ended.
+        """
         return self._settings.backoff.on_demand is not None and self._shorten_backoff(self._backoff_earliest)
 
     def connect_now(self) -> None:

@@ -103,7 +103,7 @@ class Codec:
 
     @property
     def is_usual(self) -> bool:
-        """Whether this codec has the default settings, so that any other default codec is equivalent."""
+        """Whether this codec has the default settings, so that any other default instance is equivalent."""
         return type(self) is Codec and self.max_elements == self._usual_elements
 
     def encode(self, message: Any, message_type: Any) -> bytes:

@@ -1,4 +1,4 @@
-"""The compiled functions of each message class: made when they are first needed, kept by the class itself."""
+"""Compiles the encoder and decoder of each protobuf message class on first use, and caches them on the class."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def _make_decoder(cls: type[Message], options: tuple[bool, bool]) -> Decode:
 
 
 def source_of(cls: type[Message]) -> str:
-    """Return the Python text that encodes and decodes ``cls``, for reading."""
+    """Return the generated Python source of the encoder and decoder of the message class ``cls``, for inspection."""
     fields = fields_of(cls)
     return f"# {cls.__module__}.{cls.__qualname__}\n\n{_encoder_source(fields)}\n\n{_decoder_source(cls, fields)}"
 

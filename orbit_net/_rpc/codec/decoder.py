@@ -1,4 +1,4 @@
-"""Generates the Python source of a message class's decoder: a loop with one branch per tag.
+"""Generates the Python source of a protobuf message's decoder: a loop with one branch per tag.
 
 The loop does not bounds-check each value; an overrun is detected when it ends. Invalid input raises an arbitrary
 exception, and ``explain`` then finds the cause.

@@ -1,4 +1,4 @@
-"""Generates the Python source of a message class's encoder: straight-line code with one block per field.
+"""Generates the Python source of a protobuf message's encoder: straight-line code with one block per field.
 
 An invalid value raises an arbitrary exception, and ``explain`` then finds the cause.
 """

@@ -1,4 +1,4 @@
-"""Finds the cause and the field path after a compiled encoder or decoder has failed.
+"""Finds the cause and the field path after a compiled protobuf encoder or decoder has failed.
 
 This is the slow path: it walks the input again, field by field, and stops at the first error.
 """

@@ -1,4 +1,4 @@
-"""Errors of message methods. Each also derives from the class that betterproto2's own method raises."""
+"""Errors of protobuf encoding and decoding that also derive from the exceptions that betterproto2 would raise."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The codec's model of a message class's fields, read once from betterproto2's metadata."""
+"""Describes the fields of a protobuf message class for the codec, read once from betterproto2's metadata."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Wraps the compiled encoders and decoders with depth and element limits, and with errors that name the field."""
+"""Wraps the compiled protobuf encoders and decoders with depth and element limits, and errors that name the field."""
 
 from __future__ import annotations
 

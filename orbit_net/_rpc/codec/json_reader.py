@@ -1,4 +1,4 @@
-"""ProtoJSON to messages: one compiled function for each class and set of options, which takes Python values."""
+"""Builds protobuf messages from parsed ProtoJSON, with one compiled function per message class and set of options."""
 
 from __future__ import annotations
 

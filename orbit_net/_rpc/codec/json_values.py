@@ -1,4 +1,4 @@
-"""ProtoJSON forms of single values (https://protobuf.dev/programming-guides/json/).
+"""Converts single protobuf values to and from ProtoJSON (https://protobuf.dev/programming-guides/json/).
 
 Readers raise :class:`Invalid` with the reason. Writers raise anything for a value that does not fit its field: the
 explanation is the same as for the binary format.

@@ -1,4 +1,4 @@
-"""Messages to ProtoJSON: one compiled function for each class and set of options, which returns Python values."""
+"""Converts protobuf messages to ProtoJSON values, with one compiled function per message class and set of options."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Proto names of generated classes, and lookups by name: well-known types, ``Any`` and extensions.
+"""Maps generated classes to and from their full protobuf names, for well-known types, ``Any`` and extensions.
 
 Classes from betterproto2's plugin declare neither their name nor their pool; both are derived from their module.
 """

@@ -1,4 +1,4 @@
-"""Helpers that generated encoders and decoders call on slow paths: long varints, unknown fields, unusual types."""
+"""Helpers for the slow paths of generated protobuf encoders and decoders: long varints, unknown fields, rare types."""
 
 from __future__ import annotations
 

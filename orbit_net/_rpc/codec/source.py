@@ -1,4 +1,4 @@
-"""A builder for the source text of a generated function and the constants that it references."""
+"""Builds the Python source of a generated protobuf encoder or decoder, with the constants that it references."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Python values of Timestamps and Durations, including those that ``datetime`` and ``timedelta`` cannot hold."""
+"""Converts protobuf Timestamps and Durations to Python values, also those beyond ``datetime`` and ``timedelta``."""
 
 from __future__ import annotations
 

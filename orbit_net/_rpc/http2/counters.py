@@ -1,4 +1,4 @@
-"""Stream and message counters of a connection, as channelz reports them."""
+"""Stream and message counters of an HTTP/2 connection, as channelz reports them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The events that :meth:`orbit_net._rpc.http2.Connection.receive_data` returns.
+"""The HTTP/2 events that :meth:`orbit_net._rpc.http2.Connection.receive_data` returns.
 
 They are not frozen, because creating a frozen dataclass costs twice as much.
 """
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Event:
-    """The base of all events."""
+    """The base class of the events that an HTTP/2 connection reports for received data."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""Receive-side flow control for a connection and its streams."""
+"""Receive-side HTTP/2 flow control for a connection and its streams."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A decoded header list and its validation (RFC 9113 §8.2)."""
+"""A decoded HTTP/2 header list and its validation (RFC 9113 §8.2)."""
 
 from __future__ import annotations
 

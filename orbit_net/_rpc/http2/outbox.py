@@ -1,4 +1,4 @@
-"""The send scheduler: control frames first, then DATA round-robin among streams.
+"""The HTTP/2 send scheduler: control frames first, then DATA round-robin among streams.
 
 Each stream sends one frame per turn, so a large message delays other streams by at most a frame. A stream leaves the
 rotation while its window is closed. While the connection's window is closed, streams can still send their end.

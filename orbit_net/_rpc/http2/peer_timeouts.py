@@ -1,4 +1,7 @@
-"""Timeouts for slow peers: handshake, incomplete frames and stalled streams. Sans-IO: the time is an argument."""
+"""Timeouts for slow HTTP/2 peers: handshake, incomplete frames and stalled streams.
+
+Sans-IO: the time is an argument.
+"""
 
 from __future__ import annotations
 

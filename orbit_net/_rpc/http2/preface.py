@@ -1,4 +1,4 @@
-"""Recognition of the protocol that a peer uses when its connection preface is wrong (RFC 9113 §3.4)."""
+"""Identifies the protocol that a peer speaks when its HTTP/2 connection preface is invalid (RFC 9113 §3.4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One flow-control receive window, of a stream or a connection (RFC 9113 §5.2, §6.9).
+"""One HTTP/2 flow-control receive window, of a stream or a connection (RFC 9113 §5.2, §6.9).
 
 Credit is returned when the application consumes a message, so the window bounds unread bytes. To avoid deadlock, extra
 credit is lent when a task waits for a message larger than the window.

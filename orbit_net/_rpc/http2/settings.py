@@ -1,4 +1,4 @@
-"""The SETTINGS of both sides (RFC 9113 §6.5), validated by ``h2.settings``."""
+"""The local and remote HTTP/2 SETTINGS of a connection (RFC 9113 §6.5), validated by ``h2.settings``."""
 
 from __future__ import annotations
 

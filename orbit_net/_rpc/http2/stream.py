@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Phase(IntEnum):
-    """The phase of one direction of a stream."""
+    """The state of the sending or receiving direction of an HTTP/2 stream."""
 
     START = 0
     OPEN = 1

@@ -1,4 +1,4 @@
-"""Bearer tokens on the server's side (RFC 6750 §2.1)."""
+"""A server interceptor that authenticates calls by bearer token (RFC 6750 §2.1)."""
 
 from __future__ import annotations
 

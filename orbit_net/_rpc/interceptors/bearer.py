@@ -1,4 +1,4 @@
-"""Bearer tokens on the client's side (RFC 6750 §2.1)."""
+"""A client interceptor that adds a bearer token to each call (RFC 6750 §2.1)."""
 
 from __future__ import annotations
 

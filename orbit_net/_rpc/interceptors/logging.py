@@ -21,7 +21,7 @@ AnyCall = TypeVar("AnyCall", bound=Call)
 
 @set_module("orbit_net.interceptors")
 class CallLogging:
-    """Logs method, status and duration of each call when it is over; for channels and for servers.
+    """A client or server interceptor that logs the method, status and duration of each call when it ends.
 
     ``level`` is for calls that ended with OK, ``failure_level`` for the others, whose text is logged too, as a quoted
     string: it may come from the peer. Messages and metadata are never logged. A line goes to ``logger``, by default

@@ -1,4 +1,4 @@
-"""The accept loop: admits connections, and survives errors of the system and of clients."""
+"""The server's accept loop, which admits connections and keeps running after socket and client errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Service methods that are not ``async def``: choosing between a thread and the event loop, and running them."""
+"""Runs service methods that are not ``async def``, either in a thread or on the event loop."""
 
 from __future__ import annotations
 

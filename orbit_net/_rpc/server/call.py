@@ -244,7 +244,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
 
     @property
     def writer(self) -> Writer:
-        """The writer of this call's connection. Internal."""
+        """The object that writes the frames of this call's connection. Internal."""
         return self._stream.connection.writer
 
     @property
@@ -297,7 +297,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message is larger than the limit of {size} bytes")
 
     def retype(self, message_type: type[Any]) -> bool:
-        """Switch to a wire-compatible message class; False if a hook, listener or codec prevents it. Internal."""
+        """Switch the call to a wire-compatible message class; False if a hook, listener or codec prevents it.
+
+        Internal.
+        """
         return self._retype(message_type, self._context.codec, self._context.listeners)
 
     def _use_bytes(self) -> None:

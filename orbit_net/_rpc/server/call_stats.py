@@ -1,4 +1,4 @@
-"""The record of a server call that metrics, traces and event observers receive."""
+"""Records each server call for metrics, traces and event observers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Server defaults that depend on which services are registered.
+"""Chooses the defaults of server settings that depend on which gRPC services are registered.
 
 Orbit nodes and clients ping every 30 s, even without calls, and send messages of up to 16 MiB. gRPC's usual defaults
 would reject both, so a server with an Orbit service permits them automatically.

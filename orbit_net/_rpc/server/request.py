@@ -1,4 +1,4 @@
-"""Parsing and validation of request headers. Sans-IO; the result is cached per header block.
+"""Parsing and validation of gRPC request headers. Sans-IO; the result is cached per header block.
 
 Source: PROTOCOL-HTTP2, "Requests". The error responses follow grpc-go.
 """

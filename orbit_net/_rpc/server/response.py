@@ -1,4 +1,4 @@
-"""Response headers and trailers, and truncation of trailers that exceed the client's limit."""
+"""Builds gRPC response headers and trailers, and truncates trailers that exceed the client's limit."""
 
 from __future__ import annotations
 

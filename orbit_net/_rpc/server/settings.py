@@ -1,4 +1,4 @@
-"""The settings of a server."""
+"""The limits and timeouts of a gRPC server."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ class ServerSettings:
         )
 
     def completed(self, paths: Iterable[str]) -> ServerSettings:
-        """Return these settings with each None replaced by the default for a server of the methods ``paths``."""
+        """Return these settings with each None replaced by the default for a server with the methods ``paths``."""
         defaults, keepalive, size = defaults_for(paths), self.keepalive, self.max_receive_message
         interval, without_calls = keepalive.min_ping_interval, keepalive.permit_without_calls
         return replace(

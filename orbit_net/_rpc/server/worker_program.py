@@ -1,4 +1,4 @@
-"""The main function of a worker process: creates a server and serves on its supervisor's sockets."""
+"""The main function of a server worker process: creates a server and serves on its supervisor's sockets."""
 
 from __future__ import annotations
 

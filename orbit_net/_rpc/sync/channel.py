@@ -1,4 +1,4 @@
-"""The blocking channel."""
+"""A gRPC channel for synchronous code, whose calls run on a background event loop thread."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class Channel(BlockingResource[AsyncChannel]):
         return thread.run(_within, timeout, channel.wait_for_ready, False) is not False
 
     def at_home(self) -> tuple[LoopThread, AsyncChannel]:
-        """Return the loop thread and the open async channel that runs on it. Internal.
+        """Return the background event loop thread and the open async channel that runs on it. Internal.
 
         Raises :class:`~orbit_net.errors.ConfigurationError` after :meth:`close`.
         """

@@ -1,4 +1,4 @@
-"""Async resources that the loop thread owns on behalf of blocking objects."""
+"""Ties a blocking channel or server to its async counterpart on the background event loop thread."""
 
 from __future__ import annotations
 

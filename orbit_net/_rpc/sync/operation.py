@@ -1,4 +1,4 @@
-"""An async operation that the loop thread runs while another thread waits for it."""
+"""Runs an async operation on the background event loop thread while a synchronous caller waits for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The blocking iterator over a streaming response."""
+"""The blocking iterator over the messages of a streaming gRPC response."""
 
 from __future__ import annotations
 

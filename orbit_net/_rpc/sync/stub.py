@@ -1,4 +1,4 @@
-"""The base class of generated blocking stubs."""
+"""The base class of generated blocking (synchronous) client stubs."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Stub:
         self._calls = BlockingStub(cast("AsyncChannel", _ChannelProxy(channel)), **options)
 
     def with_options(self, **options: Unpack[CallOptions]) -> Self:
-        """Return the stub with other options, for some calls or for one.
+        """Return a copy of the stub with different default call options.
 
         What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
         """

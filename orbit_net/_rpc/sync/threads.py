@@ -1,4 +1,4 @@
-"""Threads for the event loop of blocking calls: native ones, or greenlets after gevent or eventlet has patched them.
+"""Starts the background thread of the blocking API: a native one, or a greenlet under gevent or eventlet.
 
 Everything in :mod:`threading` is looked up when it is used, because patching may come after this module's import.
 """

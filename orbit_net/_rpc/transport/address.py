@@ -1,4 +1,4 @@
-"""Parsing of targets and listening addresses (gRPC *naming*)."""
+"""Parses gRPC channel targets and server listening addresses (gRPC's name syntax)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class UnixAddress:
 
     @property
     def authority(self) -> str:
-        """A socket file has no host; ``localhost`` is what other gRPC clients send."""
+        """The value of ``:authority``: ``localhost``, as other gRPC clients send for a Unix socket."""
         return self.server_name
 
     @property

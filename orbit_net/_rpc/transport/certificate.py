@@ -1,4 +1,4 @@
-"""The identity in a peer's TLS certificate."""
+"""Extracts the subject names and serial number from a peer's TLS certificate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The I/O driver of one HTTP/2 connection: a reader and a writer around the sans-IO state machine.
+"""Performs the I/O of one HTTP/2 connection, with a reader and a writer task around the sans-IO state machine.
 
 Callers only enqueue, because cancelling a write would tear a frame and break every call on the connection. The reader
 waits only for bytes and, under a flood of control frames, for the writer. When either task ends, the connection closes
@@ -341,7 +341,7 @@ class Connection:
         self.writer.wake_all()
 
     def notify_owner(self) -> None:
-        """Call ``on_change``, if it is set."""
+        """Notify the connection's owner of a state change, by calling ``on_change`` if it is set."""
         if self.on_change is not None:
             self.on_change()
 

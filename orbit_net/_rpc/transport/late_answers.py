@@ -1,4 +1,4 @@
-"""Tracking of responses that arrive after their stream was abandoned, for hedging statistics."""
+"""Tracks responses that arrive after a hedged attempt was cancelled, for the hedging statistics."""
 
 from __future__ import annotations
 

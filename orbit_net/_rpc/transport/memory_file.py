@@ -1,4 +1,4 @@
-"""A path for bytes in memory, because :meth:`ssl.SSLContext.load_cert_chain` accepts only paths."""
+"""Exposes in-memory certificates as a file path, because :meth:`ssl.SSLContext.load_cert_chain` accepts only paths."""
 
 from __future__ import annotations
 

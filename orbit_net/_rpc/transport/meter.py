@@ -1,4 +1,4 @@
-"""Per-stream message and byte counts for observers."""
+"""Counts the messages and bytes of each HTTP/2 stream, for metrics and traces."""
 
 from __future__ import annotations
 

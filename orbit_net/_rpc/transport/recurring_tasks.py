@@ -1,4 +1,4 @@
-"""Restartable tasks of a connection, which exit while it is dormant."""
+"""Background tasks of an HTTP/2 connection that exit while it is idle and restart on demand."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ _NEIGHBOURS: Final = 3
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class ProcessSockets:
-    """The sockets that one worker accepts from: its ``own``, and those of ``others`` that are slow to accept."""
+    """The listening sockets of one worker process: its ``own``, and those of ``others``, used if they fall behind."""
 
     own: list[socket]
     others: list[socket]
@@ -44,7 +44,7 @@ class ProcessSockets:
 
 @set_module("orbit_net.net")
 class SharedAddress:
-    """The listening sockets of all workers on one address.
+    """The listening sockets of all server worker processes on one address.
 
     On Linux each worker has its own, balanced by ``SO_REUSEPORT``. On other systems and for Unix sockets, all share the
     same. The supervisor keeps them open too, so connections queued for a worker that exits are not lost.
@@ -81,7 +81,7 @@ class SharedAddress:
 
     @property
     def processes(self) -> list[ProcessSockets]:
-        """The sockets for each worker."""
+        """The listening sockets of each worker process."""
         count = len(self._sockets)
         return [ProcessSockets(own, self._others(number, count)) for number, own in enumerate(self._sockets)]
 

@@ -67,7 +67,7 @@ class Peer:
 
 
 def peer_of(stream: ByteStream) -> Peer:
-    """Return the peer of a byte stream."""
+    """Return the remote address and TLS certificate of a byte stream, as a :class:`Peer`."""
     address = stream.extra(SocketAttribute.remote_address, None)
     certificate = _certificate_of(stream)
     if isinstance(address, (tuple, list)):
@@ -171,7 +171,7 @@ def check_reuse_port(address: Address, *, reuse_port: bool) -> None:
 async def listen(
     address: Address, *, backlog: int = 1_024, reuse_port: bool = False
 ) -> tuple[list[Listener[SocketStream]], list[str]]:
-    """Listen on ``address``. Return a listener for each of its IP addresses, and the targets with the actual port.
+    """Listen on ``address``. Return a listener for each of its IP addresses, and the addresses with the bound port.
 
     A stale Unix socket file is replaced, and ours is removed on close. ``reuse_port`` sets SO_REUSEPORT. Raises
     :class:`ConfigurationError` if the address cannot be bound.
@@ -201,7 +201,7 @@ async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream
 
 
 def targets_of(address: Address, listeners: Sequence[Listener[SocketStream]]) -> list[str]:
-    """Return the client targets for the listeners of ``address``."""
+    """Return the addresses at which clients can reach the listeners of ``address``."""
     if isinstance(address, UnixAddress):
         return [str(address)]
     bound = [cast("tuple[str, int]", listener.extra(SocketAttribute.local_address)) for listener in listeners]

@@ -98,7 +98,7 @@ class Timers:
             heapify(heap)
 
     async def run(self) -> None:
-        """Wait and expire, until cancelled."""
+        """Expire each timer when its deadline arrives, until cancelled."""
         here = self._backend = current_backend()
         self.now, self.new_scope, self.new_wakeup = here.clock, here.new_scope, here.new_wakeup
         try:

@@ -335,7 +335,7 @@ class TlsStream(ByteStream):
         return self._socket.send_now((self._outgoing.read(),))
 
     async def flush(self) -> None:
-        """Send what is left; see :meth:`SocketStream.flush <orbit_net.net.SocketStream.flush>`."""
+        """Send the buffered encrypted bytes; see :meth:`SocketStream.flush <orbit_net.net.SocketStream.flush>`."""
         if self._unsent is not None:
             raise anyio.BrokenResourceError(self._explain(self._unsent)) from self._unsent
         await self._socket.flush()

@@ -1,4 +1,4 @@
-"""The only writer of a connection's byte stream. Calls just queue frames.
+"""The task that writes an HTTP/2 connection's queued frames to its socket. gRPC calls never write directly.
 
 One task writes everything queued since its last write. On a quiet connection, frames are instead written inline with
 one non-blocking system call, and the task sends any remainder.

@@ -1,4 +1,4 @@
-"""Schedules the concurrent callers of a benchmark, in a closed loop or at a fixed rate."""
+"""Schedules the concurrent workers that make a benchmark's calls, in a closed loop or at a fixed rate."""
 
 from __future__ import annotations
 
@@ -62,13 +62,13 @@ class Run:
 
     @property
     def waiting(self) -> list[float]:
-        """The age in seconds of each call in flight; after a cancellation, of each cancelled call."""
+        """The age in seconds of each benchmark call in flight; after a cancellation, of each cancelled call."""
         elapsed = self.elapsed
         return [elapsed - since for since in self._open.values()]
 
     @property
     def never_made(self) -> int:
-        """The number of scheduled calls that have not started because all callers were busy."""
+        """The number of calls of a fixed-rate benchmark that are overdue because all concurrent workers were busy."""
         return max(0, self.load.due_before(self.elapsed) - self._taken)
 
     def _next(self) -> int | None:

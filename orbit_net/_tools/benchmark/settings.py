@@ -14,7 +14,7 @@ _TOTAL = 200
 @set_module("orbit_net.benchmark")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadSettings:
-    """The load of a benchmark: ``concurrency`` callers make ``total`` calls or run for ``duration`` seconds.
+    """The load of a benchmark: ``concurrency`` workers make ``total`` calls or run for ``duration`` seconds.
 
     The run ends at whichever limit comes first. The defaults are those of ghz: 200 calls by 50 callers. Without
     ``rate``, each caller starts a call when its previous one finishes (closed loop), which measures throughput. With

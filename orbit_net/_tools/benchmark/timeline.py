@@ -1,4 +1,4 @@
-"""A benchmark's calls over time, in a bounded number of equal intervals."""
+"""Aggregates a benchmark's finished calls into a timeline with a bounded number of equal intervals."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Part:
         """The highest latency, in seconds."""
 
     def update(self, other: Part) -> None:
-        """Merge another interval into this one."""
+        """Merge the statistics of another timeline interval into this one."""
         self.calls += other.calls
         self.errors += other.errors
         self.longest = max(self.longest, other.longest)

@@ -1,4 +1,4 @@
-"""The connection options that all commands share, named as in grpcurl."""
+"""The connection options that all ``orbit-net`` commands share, named as in grpcurl."""
 
 import os
 import re

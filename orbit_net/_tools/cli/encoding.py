@@ -1,4 +1,4 @@
-"""Output on terminals and pipes whose encoding lacks some characters, and arguments in an ASCII locale."""
+"""Lets the command line print to non-UTF-8 terminals and pipes, and read UTF-8 arguments in an ASCII locale."""
 
 from __future__ import annotations
 

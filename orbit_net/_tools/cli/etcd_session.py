@@ -1,4 +1,4 @@
-"""Connects commands to a member, or the leader, of an etcd-compatible cluster."""
+"""Connects ``orbit-net`` commands to a member, or the leader, of an etcd-compatible cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Turns a command's errors into messages on standard error and an exit status."""
+"""Turns the errors of an ``orbit-net`` command into messages on standard error and an exit status."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``orbit-net grpcio-wheel``: a wheel named grpcio whose ``grpc`` package is the adapter."""
+"""``orbit-net grpcio-wheel``: build a wheel named grpcio whose ``grpc`` package runs on orbit_net."""
 
 from __future__ import annotations
 

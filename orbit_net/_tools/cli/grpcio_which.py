@@ -1,4 +1,4 @@
-"""``orbit-net grpcio-which``: the implementation that ``import grpc`` gives in this environment."""
+"""``orbit-net grpcio-which``: print which implementation ``import grpc`` loads in this environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client side of ``orbit.node.HomesService``: reading the homes, and moving state off a node."""
+"""Command-line helpers that query which node stores each shard of transactional state, and move shards off a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parameter types shared by the commands, and the adaptation of command functions to typer."""
+"""Parameter types shared by the ``orbit-net`` commands, and their adaptation to typer."""
 
 import inspect
 import re

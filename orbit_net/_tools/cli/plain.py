@@ -1,4 +1,4 @@
-"""The argparse entry point for the commands that work without the extra ``cli``."""
+"""The argparse entry point for the ``orbit-net`` commands that work without the ``cli`` extra installed."""
 
 from __future__ import annotations
 

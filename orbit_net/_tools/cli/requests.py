@@ -1,4 +1,4 @@
-"""Reads a call's request messages from an argument, a file or standard input."""
+"""Reads the request messages of a command-line gRPC call from an argument, a file or standard input."""
 
 from __future__ import annotations
 

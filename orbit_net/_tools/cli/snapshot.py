@@ -1,4 +1,4 @@
-"""``orbit-net snapshot``: saving the keys of a cluster, and checking and restoring backups."""
+"""``orbit-net snapshot``: save a cluster's key-value store, and check and restore backups."""
 
 import json as json_format
 from pathlib import Path

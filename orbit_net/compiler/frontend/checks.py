@@ -1,4 +1,4 @@
-"""The rules that a file must obey beyond its grammar and its names, as protoc enforces them."""
+"""Checks a parsed ``.proto`` file against protoc's semantic rules, beyond grammar and name resolution."""
 
 from __future__ import annotations
 

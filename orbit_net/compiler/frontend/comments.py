@@ -1,4 +1,4 @@
-"""Assigns the comments between two tokens to declarations, by the rules of ``SourceCodeInfo`` in descriptor.proto."""
+"""Attaches the comments of a ``.proto`` file to declarations, by the rules of protobuf's ``SourceCodeInfo``."""
 
 from __future__ import annotations
 

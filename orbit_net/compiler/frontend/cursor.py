@@ -1,4 +1,4 @@
-"""A position in a list of tokens, and the parsing of names and literals."""
+"""The token cursor of the ``.proto`` parser, which also parses names and literals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Default values of fields, in the normal form that descriptors have."""
+"""Converts the default values of protobuf fields to the normalized text that descriptors store."""
 
 from __future__ import annotations
 

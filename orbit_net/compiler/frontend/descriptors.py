@@ -1,4 +1,4 @@
-"""Reads serialized ``FileDescriptorProto`` messages into the same tree that the parser builds."""
+"""Reads serialized ``FileDescriptorProto`` messages into the syntax tree that the ``.proto`` parser builds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The additional rules of files with an edition: features, naming style and visibility."""
+"""Checks the rules specific to ``.proto`` files that use Protobuf Editions: features, naming style and visibility."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The features of editions that decide what is valid, and how the values of options are encoded."""
+"""Resolves Protobuf Editions features, such as closed enums and packed encoding, for ``.proto`` declarations."""
 
 from __future__ import annotations
 

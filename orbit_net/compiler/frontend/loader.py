@@ -1,4 +1,4 @@
-"""Finds and reads files and their imports, and takes each through the passes of the compiler."""
+"""Finds and reads ``.proto`` files and their imports, and runs the compiler's passes on each."""
 
 from __future__ import annotations
 

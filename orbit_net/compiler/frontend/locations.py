@@ -1,4 +1,4 @@
-"""Source positions and comments of declarations, for files that were parsed and for those read from descriptors."""
+"""Looks up the source positions and comments of protobuf declarations, in parsed files and in descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Interprets standard and custom options, including message literals in the text format."""
+"""Interprets the standard and custom options of a ``.proto`` file, including message literals in the text format."""
 
 from __future__ import annotations
 

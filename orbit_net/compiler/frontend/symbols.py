@@ -1,4 +1,4 @@
-"""The table of all declared names, and protobuf's rules for finding one from a scope."""
+"""The symbol table of the ``.proto`` compiler, with protobuf's scoping rules for name lookup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tokens of a ``.proto`` file, their positions, and the values of literals."""
+"""Splits a ``.proto`` file into tokens with their positions, and evaluates literals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The declarations of a ``.proto`` file. The parser builds them, and the later passes complete them."""
+"""The syntax tree of a ``.proto`` file, which the parser builds and later compiler passes complete."""
 
 from __future__ import annotations
 
@@ -232,7 +232,7 @@ class EnumValue(Node):
 
 @dataclass(eq=False, slots=True, kw_only=True, repr=False)
 class Enum(Node):
-    """An enum; ``visibility`` is empty, ``local`` or ``export``."""
+    """An enum declaration in a ``.proto`` file; ``visibility`` is empty, ``local`` or ``export``."""
 
     OPTIONS, KIND, TARGET = "EnumOptions", "enum", 6
 
@@ -248,7 +248,7 @@ class Enum(Node):
 
 @dataclass(eq=False, slots=True, kw_only=True, repr=False)
 class Message(Node):
-    """A message, a group or the entry of a map; ``visibility`` is empty, ``local`` or ``export``."""
+    """A protobuf message, group or map entry declaration; ``visibility`` is empty, ``local`` or ``export``."""
 
     OPTIONS, KIND, TARGET = "MessageOptions", "message", 3
 
@@ -282,7 +282,7 @@ class Method(Node):
 
 @dataclass(eq=False, slots=True, kw_only=True, repr=False)
 class Service(Node):
-    """A service."""
+    """A service declaration in a ``.proto`` file."""
 
     OPTIONS, KIND, TARGET = "ServiceOptions", "service", 8
 

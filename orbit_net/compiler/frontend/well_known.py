@@ -1,4 +1,4 @@
-"""The files of ``google/protobuf``, from the descriptors that the package ``protobuf`` has."""
+"""Provides the well-known ``google/protobuf/*.proto`` files, from the descriptors in the ``protobuf`` package."""
 
 from __future__ import annotations
 

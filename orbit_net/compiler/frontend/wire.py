@@ -1,4 +1,4 @@
-"""The binary encoding of single fields, and of the values of options."""
+"""Encodes single fields and option values in the protobuf wire format, for the compiler's descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Serializes a checked file as a ``FileDescriptorProto``. The numbers here are those of descriptor.proto."""
+"""Serializes a checked ``.proto`` file as a ``FileDescriptorProto``, with the field numbers of descriptor.proto."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From ``.proto`` files to the files of grpcio-tools, on disk or imported from memory."""
+"""Compiles ``.proto`` files to grpcio-tools style ``_pb2`` modules, written to disk or imported from memory."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def compile_protos(files: Iterable[str], proto_paths: Sequence[Path] = ()) -> dict[str, str]:
-    """Return three files for each given proto, from path to text. Imports get none, as with protoc.
+    """Return the ``_pb2.py``, ``_pb2.pyi`` and ``_pb2_grpc.py`` source of each given proto (not its imports), by path.
 
     Raises:
         CompileError: A file is missing or invalid, or two files have the same module name.

@@ -1,4 +1,4 @@
-"""The text of a ``_pb2.py``: the file's descriptor, from which google.protobuf builds the classes."""
+"""Generates a ``_pb2.py`` module: the file descriptor from which google.protobuf builds the message classes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The names of generated modules, by protoc's rules, and the source text that refers to them."""
+"""Derives the names of generated ``_pb2`` modules by protoc's rules, and the Python code that refers to them."""
 
 from __future__ import annotations
 

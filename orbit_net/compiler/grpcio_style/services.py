@@ -1,4 +1,4 @@
-"""The text of a ``_pb2_grpc.py``: for each service its stub, servicer, registration function and static calls."""
+"""Generates a ``_pb2_grpc.py`` module: each service's stub, servicer, registration function and static calls."""
 
 from __future__ import annotations
 

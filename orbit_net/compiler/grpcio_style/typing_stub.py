@@ -1,4 +1,4 @@
-"""The text of a ``_pb2.pyi``. Declarations whose names are Python keywords are left out."""
+"""Generates a ``_pb2.pyi`` type stub. Protobuf declarations whose names are Python keywords are left out."""
 
 from __future__ import annotations
 

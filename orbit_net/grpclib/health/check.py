@@ -42,7 +42,7 @@ class CheckBase(ABC):
         """Run the check if it is due, and return the result."""
 
     async def poll(self) -> None:
-        """Keep the result up to date for a watcher: run a periodic check until cancelled, any other check once."""
+        """Keep the health result current: run a periodic check until cancelled, or any other check once."""
         await self.__check__()
 
     def observe(self, observer: Callable[[], None]) -> None:

@@ -34,7 +34,7 @@ OVERALL: Final = _Overall()
 
 
 class Health(GrpcHealthService):
-    """The service ``grpc.health.v1.Health``, over the checks of each service.
+    """The gRPC service ``grpc.health.v1.Health``, which derives each service's status from its health checks.
 
     A service is SERVING if all its checks are healthy, or it has none, and UNKNOWN while nothing is known of any.
 
@@ -66,7 +66,7 @@ class Health(GrpcHealthService):
         return await super().check(request)
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
-        """Send the status now and after each change; meanwhile the checks are made whenever they are due."""
+        """Send the status now and after each change, running the health checks whenever they are due."""
         async with aclosing(super().watch(request)) as answers:  # type: ignore[type-var]
             polls = TaskOwner("the checks of a watch")
             await polls.open()

@@ -1,4 +1,4 @@
-"""The cluster directory in etcd, accessed through this library's gRPC client."""
+"""The actor directory in etcd, accessed through this library's gRPC client."""
 
 from orbit_net._cluster.directory.etcd.client import EtcdClient
 from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver

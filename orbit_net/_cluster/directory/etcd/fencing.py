@@ -1,4 +1,4 @@
-"""Fencing tokens that keep growing when the directory is restored from a backup or rebuilt. Pure.
+"""Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
 A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so no clock
 is involved in the order of tokens while the directory lasts. Claims also raise the offset, so that the *level* (offset

@@ -1,4 +1,4 @@
-"""Deduplicated warnings about invalid directory values in etcd."""
+"""Logs a warning, once, for each invalid record of the actor directory in etcd."""
 
 from __future__ import annotations
 

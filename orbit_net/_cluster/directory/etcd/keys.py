@@ -1,4 +1,4 @@
-"""The directory's key layout in etcd, and the transactions on it. No I/O.
+"""The key layout of the actor directory in etcd, and the etcd transactions that update it. No I/O.
 
 <prefix>/<namespace>/nodes/<key>                a NodeInfoProto, under the node's lease
 <prefix>/<namespace>/actors/<type>/<kind><key>  the owner's ID as text, under the owner's lease

@@ -1,4 +1,4 @@
-"""Actor ownership in etcd: placement, the owner cache, and this node's claims with their fencing tokens."""
+"""Records in etcd which node owns each actor: placement, the owner cache, and fencing tokens."""
 
 from __future__ import annotations
 

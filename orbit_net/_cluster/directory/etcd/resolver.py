@@ -1,6 +1,4 @@
-"""The etcd directory: nodes register under leases, actors are placed by compare-and-swap, and a watch updates the
-cache.
-"""
+"""The actor directory in etcd: nodes register under leases, and actors are assigned to nodes by compare-and-swap."""
 
 from __future__ import annotations
 
@@ -45,7 +43,7 @@ _log = logging.getLogger("orbit_net.directory")
 
 @set_module("orbit_net.directory")
 class EtcdNodeResolver(Openable):
-    """A cluster directory in etcd, shared by all nodes of a namespace. Use it with ``async with``.
+    """A directory of nodes and actor owners in etcd, shared by all nodes of a namespace. Use it with ``async with``.
 
     Entering registers ``node`` under a lease that is kept alive, and exiting revokes the lease, which releases its
     actors. A crashed node is removed when its lease expires; a restarted one replaces its previous incarnation
@@ -270,7 +268,7 @@ class EtcdNodeResolver(Openable):
         return self._members.get(node_id) is not None
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the target of a registered node. Raises :class:`NodeNotFound`, :class:`OrbitTimeout`."""
+        """Return the gRPC address of a registered node. Raises :class:`NodeNotFound`, :class:`OrbitTimeout`."""
         self._check()
         member = self._members.get(node_id)
         if member is None:
@@ -299,7 +297,7 @@ class EtcdNodeResolver(Openable):
         return await self._ownership.resolve(reference, without)
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's claim on an actor, or None unless the actor is assigned to its current lease.
+        """Return this node's right to run an actor, or None unless the actor is assigned to its current lease.
 
         Raises :class:`LeaseExpired` if the node has no lease, and :class:`OrbitTimeout` if etcd is unreachable.
         """

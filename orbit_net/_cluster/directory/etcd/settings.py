@@ -1,4 +1,4 @@
-"""Configuration of the etcd directory."""
+"""Configuration of the etcd actor directory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from orbit_net.client import BackoffPolicy, ChannelSettings
 @set_module("orbit_net.directory")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdSettings:
-    """Settings of the etcd directory. Times are seconds or :class:`~datetime.timedelta`.
+    """Settings of the actor directory in etcd. Times are seconds or :class:`~datetime.timedelta`.
 
     Args:
         prefix: The key prefix in etcd.

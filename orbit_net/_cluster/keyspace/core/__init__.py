@@ -1,4 +1,4 @@
-"""The key space's deterministic state machine: MVCC store, leases, transactions and watches. It does no I/O."""
+"""The deterministic state machine of the etcd-compatible store: MVCC, leases, transactions and watches. No I/O."""
 
 from orbit_net._cluster.keyspace.core.keyspace import Keyspace, KeyspaceObserver
 

@@ -1,4 +1,4 @@
-"""A compact form for the changes of a revision that deletes many keys."""
+"""Stores compactly the watch events of an etcd revision that deletes many keys."""
 
 from __future__ import annotations
 

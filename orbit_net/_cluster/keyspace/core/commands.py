@@ -1,4 +1,4 @@
-"""Encoding of key space requests as Raft commands: a type name and the protobuf message in base64."""
+"""Encoding of etcd requests as Raft commands: a type name and the protobuf message in base64."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Execution of the key space's write requests: put, delete and transactions."""
+"""Executes etcd write requests (put, delete and transactions) on the MVCC store."""
 
 from __future__ import annotations
 

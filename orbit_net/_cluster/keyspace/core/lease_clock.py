@@ -1,4 +1,4 @@
-"""The expiry times of leases, in a heap. The current time is an argument."""
+"""Tracks the expiry times of etcd leases in a heap. The current time is an argument."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The replicated table of leases and their attached keys."""
+"""The replicated table of etcd leases and their attached keys."""
 
 from __future__ import annotations
 

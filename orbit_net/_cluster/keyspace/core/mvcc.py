@@ -1,4 +1,4 @@
-"""The multi-version (MVCC) store of the key space."""
+"""The multi-version (MVCC) storage of the etcd-compatible key-value store."""
 
 from __future__ import annotations
 

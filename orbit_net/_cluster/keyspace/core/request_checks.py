@@ -1,4 +1,4 @@
-"""Stateless validation of key space requests, done before they are proposed to Raft."""
+"""Stateless validation of etcd requests, done before they are proposed to Raft."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Incremental encoding and decoding of key space snapshots."""
+"""Incremental encoding and decoding of snapshots of the etcd-compatible store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The registry of key space watches, indexed by key and range."""
+"""The registry of etcd watches, indexed by key and range."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Authorization and the mapping of failures to statuses, for every call of a key space."""
+"""Authorizes each call of the etcd-compatible API, and maps its failures to gRPC statuses."""
 
 from __future__ import annotations
 

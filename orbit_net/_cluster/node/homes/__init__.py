@@ -1,4 +1,4 @@
-"""Where transactional state is stored, and how it is moved, backed up and restored.
+"""Tracks which node stores each actor's two-phase commit state, and moves, backs up and restores that state.
 
 The actors of transactions are divided into *shards* by a hash over the names of the founding nodes. The shards never
 change. Each has one *home*: a node, and the ID of that node's vote log. Every node stores the homes of all shards and

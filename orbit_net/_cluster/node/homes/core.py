@@ -1,4 +1,4 @@
-"""The record of homes, and the rules by which nodes agree on it. No I/O.
+"""The rules by which nodes agree which node (the *home*) stores each shard of transactional actor state. No I/O.
 
 *Founding.* A node without a record proposes one shard per name in its ``[peers]``, which is where earlier releases put
 the state. The proposals become the record when all peers have made the same one. Fewer would not do: an empty node

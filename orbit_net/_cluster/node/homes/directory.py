@@ -1,4 +1,4 @@
-"""The directory of transaction participants: routes by the record of homes, keeps it, and guards the vote log."""
+"""Routes two-phase commit messages to the node that stores an actor's state, and detects a lost participant log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Views and states as protobuf messages and bytes."""
+"""Serializes transactional actor states, and the map of which node stores each shard of them."""
 
 from __future__ import annotations
 

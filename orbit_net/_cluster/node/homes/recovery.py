@@ -1,4 +1,4 @@
-"""Offline changes to a node's data folder: restoring a backup, and forcing a new Raft cluster. All of it blocks."""
+"""Offline, blocking recovery of a node's data folder: restoring a backup, and forcing a new Raft cluster."""
 
 from __future__ import annotations
 

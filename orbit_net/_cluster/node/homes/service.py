@@ -1,4 +1,4 @@
-"""``orbit.node.HomesService``: exchange of views, moving shards, accepting a loss, and backups."""
+"""The service ``orbit.node.HomesService``, which locates, moves and backs up shards of transactional actor state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The record of homes on disk: the log ``homes`` in a node's data folder."""
+"""Persists the map of which node stores each shard of transactional actor state, in a node's data folder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Raft algorithm as a sans-IO state machine: messages and ticks go in, a :class:`Ready` comes out.
+"""The Raft algorithm as a sans-IO state machine: messages and ticks go in, writes and messages come out.
 
 ``raft``, ``log``, ``tracker``, ``quorum``, ``membership`` and ``read_only`` implement the paper and Ongaro's thesis.
 Four modules add to them:

@@ -1,4 +1,4 @@
-"""The check that keeps nodes with empty logs from founding a second cluster beside an existing one."""
+"""Keeps Raft nodes with empty logs from bootstrapping a second cluster beside an existing one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configuration of the Raft core, in ticks and bytes."""
+"""Configuration of the sans-IO Raft algorithm, in ticks and bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quorum eligibility: excludes members that persist no log, or that started empty and have not caught up."""
+"""Excludes from Raft quorums the members that persist no log, or that started empty and have not caught up."""
 
 from __future__ import annotations
 

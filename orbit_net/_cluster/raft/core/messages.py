@@ -1,4 +1,4 @@
-"""Data types of the Raft core: log entries, persistent state, RPC messages and ``Ready``."""
+"""Data types of the Raft algorithm: log entries, persistent state, RPC messages and batches of pending work."""
 
 from __future__ import annotations
 
@@ -275,7 +275,7 @@ class CoreStatus:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The work that the Raft core asks its driver to do.
+    """A batch of work from the sans-IO Raft algorithm: state to persist, messages to send and entries to apply.
 
     1. Send ``messages`` at any time.
     2. If :attr:`persists`, persist ``hard_state``, ``snapshot`` and ``entries``, in this order. An entry replaces

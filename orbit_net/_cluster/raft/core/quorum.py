@@ -1,4 +1,4 @@
-"""Quorum arithmetic for commit indexes and votes, including joint configurations."""
+"""Raft quorum arithmetic for commit indexes and votes, including joint configurations."""
 
 from __future__ import annotations
 

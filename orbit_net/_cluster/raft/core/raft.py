@@ -1,4 +1,4 @@
-"""The Raft state machine: messages and ticks go in, ``Ready`` comes out. It has no clock and does no I/O.
+"""The Raft algorithm for one node, without I/O or a clock: takes messages and ticks, and returns the work to do.
 
     FOLLOWER ──timeout──▶ PRE_CANDIDATE ──majority──▶ CANDIDATE ──majority──▶ LEADER
        ▲ ◀──denied, leader found───┘ ◀──denied, leader found───┘                 │

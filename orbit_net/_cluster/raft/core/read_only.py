@@ -1,4 +1,4 @@
-"""Linearizable reads: the ReadIndex queue (thesis §6.4) and the leader lease (§6.4.1)."""
+"""Linearizable Raft reads: the ReadIndex queue and the leader lease (Ongaro's thesis, §6.4 and §6.4.1)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader's view of its followers: replication progress, flow control and quorum tracking."""
+"""The Raft leader's view of its followers: replication progress, flow control and quorum tracking."""
 
 from __future__ import annotations
 

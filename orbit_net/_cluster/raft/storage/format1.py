@@ -1,4 +1,4 @@
-"""Reader of Raft directories of format 1, for their migration.
+"""Reads Raft data directories in the first on-disk format (format 1), to migrate them.
 
 ``state`` and ``snapshot`` hold one record each, and the segments ``log-N`` one record for each batch of entries. A
 record is a mark, a length, a CRC-32 and the content. There is no manifest.

@@ -1,4 +1,4 @@
-"""An index from transaction ID to participating actors, for status queries."""
+"""An index from transaction ID to participating actors, for two-phase commit status queries."""
 
 from __future__ import annotations
 

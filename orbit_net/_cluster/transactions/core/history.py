@@ -1,4 +1,4 @@
-"""A participant's bounded history of finished transactions, which detects delayed duplicates."""
+"""A two-phase commit participant's bounded history of finished transactions, which detects delayed duplicates."""
 
 from __future__ import annotations
 

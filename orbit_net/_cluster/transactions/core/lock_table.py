@@ -1,4 +1,4 @@
-"""Actor locks, held from a yes vote until the decision, with wait queues and deadlock prevention."""
+"""Actor locks for two-phase commit, held from a yes vote to the decision, with queues and deadlock prevention."""
 
 from __future__ import annotations
 

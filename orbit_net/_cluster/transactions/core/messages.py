@@ -293,7 +293,7 @@ class Read:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class ActorState:
-    """The response to :class:`Read`: the actor's committed state as JSON."""
+    """The response to a transaction's :class:`Read`: the actor's committed state as JSON."""
 
     transaction_id: TransactionId
     state: str

@@ -184,12 +184,12 @@ class ParticipantCore:
         return json_of("the state", self._behaviour(actor).initial(actor)) if text is None else text
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
-        """Return an actor's state of a transaction."""
+        """Return a transaction's state at one actor."""
         name = (actor, transaction_id)
         return ParticipantState.PREPARED if name in self._votes else self._history.standing(name)
 
     def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
-        """Return an actor's state of a transaction, or None. Pass it on only once earlier records are durable."""
+        """Return a transaction's state at one actor, or None. Pass it on only once earlier records are durable."""
         kind = _STATES.get(self.standing(as_text(actor), transaction_id))
         return None if kind is None else TransactionState(kind)
 
@@ -209,7 +209,7 @@ class ParticipantCore:
         return list(self._doubts)
 
     def is_left_alone(self, transaction_id: TransactionId) -> bool:
-        """Return whether a transaction has been in doubt so long that its query backoff has reached ``ask_max``."""
+        """Return whether a transaction has been in doubt so long that status queries back off to ``ask_max``."""
         doubt = self._doubts.get(transaction_id)
         return doubt is not None and doubt.delay >= self.config.ask_max
 

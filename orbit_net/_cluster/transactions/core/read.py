@@ -1,4 +1,4 @@
-"""Read operations, which lock and validate an actor's state within a transaction."""
+"""Transactional read operations, which lock an actor's state and check that it has not changed since it was read."""
 
 from __future__ import annotations
 

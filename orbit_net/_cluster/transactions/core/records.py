@@ -1,4 +1,4 @@
-"""The log records of transaction coordinators and participants."""
+"""The log records of two-phase commit coordinators and participants."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ KeptRecord: TypeAlias = VoteRecord | Kept | Known
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class StoredDecisions:
-    """The contents of a decision log: its unfinished and failed commit decisions.
+    """The contents of a transaction coordinator's log: its unfinished and failed commit decisions.
 
     ``log_id`` is the log's random ID, and ``opened`` counts its openings, including this one.
     """
@@ -142,7 +142,7 @@ def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> St
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class Stored:
-    """The contents of a vote log: actor states as JSON, in-doubt votes, and the history of commits.
+    """The contents of the transaction participants' log: actor states as JSON, in-doubt votes and recent commits.
 
     ``horizons`` has the highest pruned transaction position, by coordinator and decision log ID.
     """

@@ -1,4 +1,4 @@
-"""The output of the coordinator and participant cores: records to persist and messages to send, in order."""
+"""The output of one step of the two-phase commit state machines: records to persist and messages to send, in order."""
 
 from __future__ import annotations
 

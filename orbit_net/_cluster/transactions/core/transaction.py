@@ -1,4 +1,4 @@
-"""The coordinator's state of one transaction, and its table of phase transitions."""
+"""The two-phase commit coordinator's state of one transaction, and its table of phase transitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Settings of the load balancing policies, named as in gRPC's service config."""
+"""Settings of the client's load balancing policies, named as in gRPC's service config."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ MAX_RING_SIZE: Final = 8_388_608
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoundRobin:
-    """The round robin policy: calls rotate over all READY backends."""
+    """The round robin load balancing policy: calls rotate over all READY backends."""
 
 
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WeightedRoundRobin:
-    """The weighted round robin policy (gRFC A58), with the gRFC's defaults.
+    """The weighted round robin load balancing policy (gRFC A58), with the gRFC's defaults.
 
     A backend's weight is ``qps / (utilization + eps / qps * error_penalty)``, from its ORCA load reports. While fewer
     than two backends have one, the resolver's weights apply. Durations are seconds or :class:`~datetime.timedelta`.

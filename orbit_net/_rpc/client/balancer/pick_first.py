@@ -1,4 +1,4 @@
-"""Settings of the default policy, pick first. Separate from the others so that most channels need not import them."""
+"""Settings of the default load balancing policy, pick first. Separate, so that most channels import no other policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A channel's effective load balancing configuration."""
+"""Resolves a channel's load balancing settings into the policy and options that take effect."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class SubchannelPool(Openable):
         return tuple(self._by_key.values())
 
     def credentials(self, tls: TlsConfig) -> Credentials:
-        """Return the cached credentials for ``tls``. Each channel that uses them watches their files."""
+        """Return the cached credentials for ``tls``. Each channel that uses them reloads changed files."""
         found = self._credentials.get(tls)
         if found is None:
             found = self._credentials[tls] = Credentials.for_client(tls)

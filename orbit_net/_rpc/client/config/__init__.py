@@ -1,4 +1,4 @@
-"""The service config: per-method settings, in Python or gRPC's JSON."""
+"""The gRPC service config: per-method settings, in Python or gRPC's JSON."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""The per-method entries of a service config.
+"""The per-method entries of a gRPC service config.
 
 Source: gRPC *service_config.md*, ``grpc.service_config.MethodConfig``.
 """

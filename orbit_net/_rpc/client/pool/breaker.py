@@ -67,7 +67,7 @@ class BreakerPolicy:
             )
 
     def length(self, openings: int) -> float:
-        """Return the isolation in seconds after ``openings`` earlier openings without a recovery."""
+        """Return how many seconds the breaker stays open, after ``openings`` earlier openings without a recovery."""
         if self.max_isolation is None:
             return self.isolation
         return min(self.isolation * 2.0 ** min(openings, 64), self.max_isolation)

@@ -1,4 +1,4 @@
-"""The pool state that its endpoints share."""
+"""The settings and state that a connection pool shares with all its endpoints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One endpoint of a pool: its connections, circuit breaker and counters."""
+"""One endpoint of a connection pool: its connections, circuit breaker and counters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pool's decision of which connection a call uses, and which to open or close.
+"""Decides which pooled connection a call uses, and which connections the pool opens or closes.
 
 It is one synchronous function of a snapshot, so the pool needs no locks.
 """

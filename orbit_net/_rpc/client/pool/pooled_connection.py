@@ -1,4 +1,4 @@
-"""The channel-like handle that a pool returns for an endpoint."""
+"""The channel-like handle that a connection pool returns for an endpoint."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class _PooledCall:
 
 @set_module("orbit_net.client")
 class PooledConnection(CallMaker):
-    """A pool's handle for one endpoint. Pass it to a stub in place of a channel."""
+    """A connection pool's handle for one endpoint. Pass it to a stub in place of a channel."""
 
     def __init__(self, pool: ConnectionPool, endpoint: str) -> None:
         self._pool = pool

@@ -1,4 +1,4 @@
-"""Background probing of an endpoint whose circuit is open, so that no call has to test it."""
+"""Probes a pooled endpoint in the background while its circuit breaker is open, so that no real call has to test it."""
 
 from __future__ import annotations
 

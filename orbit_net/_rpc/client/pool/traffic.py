@@ -1,4 +1,4 @@
-"""Per-endpoint traffic statistics: call sizes and the recent error rate."""
+"""A connection pool's traffic statistics per endpoint: call sizes and the recent error rate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Name resolution: from a target to its endpoints."""
+"""Name resolution: from a gRPC channel's target to the addresses of its servers."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""The built-in resolvers, and the registry that selects a resolver by a target's scheme."""
+"""The built-in name resolvers, and the registry that selects a resolver by a target's scheme."""
 
 from __future__ import annotations
 

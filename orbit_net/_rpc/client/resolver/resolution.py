@@ -1,4 +1,4 @@
-"""The resolver interface and its results."""
+"""The interface of gRPC name resolvers, and the endpoints that they return."""
 
 from __future__ import annotations
 

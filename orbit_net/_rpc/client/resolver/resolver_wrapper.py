@@ -1,4 +1,4 @@
-"""The task that runs a channel's resolver on schedule and reports its results."""
+"""The task that runs a channel's name resolver on schedule and reports its results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scheduling of re-resolution. Does no I/O; the time is an argument."""
+"""Schedules when a channel resolves its target name again. Does no I/O; the time is an argument."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream interface that a call sends on and receives from."""
+"""The stream interface of a client call, which hides whether it has one attempt or several hedged ones."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ class ChannelzRegistry:
 
     @property
     def sockets(self) -> Iterator[tuple[int, Connection | str]]:
-        """The connections of all subchannels and servers by their ids, and the targets on which servers listen."""
+        """Return the connections of all subchannels and servers by ID, and the addresses that the servers listen on."""
         for entry, subchannel in self.subchannels:
             yield from entry.sockets.of(subchannel.connections)
         for server in self.servers:

@@ -18,7 +18,7 @@ OVERALL: Final = ""
 
 @set_module("orbit_net.health")
 class ServingStatus(IntEnum):
-    """The states of a service; the numbers are those of both health protocols."""
+    """The health status of a service. The numbers match both gRPC's and Orbit's health checking protocols."""
 
     UNKNOWN = 0
     SERVING = 1
@@ -40,7 +40,7 @@ class HealthRegistry:
 
     @property
     def statuses(self) -> Mapping[str, ServingStatus]:
-        """All services and their status now."""
+        """The current health status of each service, by name."""
         return dict(self._statuses)
 
     def get(self, service: str) -> ServingStatus | None:
@@ -60,7 +60,7 @@ class HealthRegistry:
             self._changed.set()
 
     def shut_down(self) -> None:
-        """Set every service to NOT_SERVING for good, so that clients go elsewhere before the server drains."""
+        """Set every service to NOT_SERVING permanently, so that clients move away before the server drains."""
         self._shut_down = True
         self._statuses = dict.fromkeys(self._statuses, ServingStatus.NOT_SERVING)
         self._changed.set()

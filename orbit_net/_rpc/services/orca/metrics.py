@@ -78,7 +78,7 @@ class LoadMetrics:
         return report
 
     def field(self) -> tuple[bytes, bytes]:
-        """Return the encoded report as a trailer field.
+        """Return the encoded ORCA load report as a trailer field.
 
         It is cached for 0.1 s, because encoding it costs a quarter of a call.
         """

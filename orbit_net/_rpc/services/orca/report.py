@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.load")
 class LoadReporting:
-    """An interceptor of servers: counts calls, and writes the report into the trailers of each.
+    """A server interceptor that counts calls, and adds an ORCA load report to the trailers of each.
 
     What the handler has recorded itself stays. Put it outermost, so that it counts what the others refuse too.
 
@@ -32,7 +32,7 @@ class LoadReporting:
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
-        """Run the call, with a report at its end."""
+        """Run the call, and add the load report to its trailers."""
         call.on_end(lambda status, _: self.metrics.count(ok=status is Status.OK))
         call.report_load(self.metrics)
         await proceed(call)

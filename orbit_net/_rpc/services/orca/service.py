@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.load")
 class OrcaService(OpenRcaServiceBase):
-    """``xds.service.orca.v3.OpenRcaService`` over metrics.
+    """The gRPC service ``xds.service.orca.v3.OpenRcaService``, which streams a server's load ``metrics`` to clients.
 
     A client gets a report at once and then as often as it asks, but not more often than every ``minimum_interval``
     seconds: the 30 s of other servers keep the cost of many clients low.
@@ -35,7 +35,7 @@ class OrcaService(OpenRcaServiceBase):
         self._minimum = duration("OrcaService.minimum_interval", minimum_interval)
 
     async def stream_core_metrics(self, request: OrcaLoadReportRequest) -> AsyncIterator[OrcaLoadReport]:
-        """Send reports until the client has enough, or the server drains."""
+        """Stream load reports until the client cancels or the server drains."""
         wished = request.report_interval
         try:
             interval = max(self._minimum, 0.0 if wished is None else wished.total_seconds())

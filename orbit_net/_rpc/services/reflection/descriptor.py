@@ -1,4 +1,4 @@
-"""The part of ``google/protobuf/descriptor.proto`` that names things; all else of a file is passed on unread.
+"""A minimal subset of ``google/protobuf/descriptor.proto``, with which server reflection reads symbol names.
 
 The messages are written by hand: google.protobuf is not a dependency, and the whole of descriptor.proto is 30 messages.
 """

@@ -1,4 +1,4 @@
-"""The command ``orbit-net bench``."""
+"""The command ``orbit-net bench``, which load-tests a gRPC method."""
 
 import json as json_format
 import time

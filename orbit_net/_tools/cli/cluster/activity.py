@@ -1,4 +1,4 @@
-"""Per-link, per-method and per-actor-type traffic figures, computed from consecutive node reports."""
+"""Computes traffic rates per peer, method and actor type from consecutive status reports of a cluster node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Discovers the nodes of a cluster from the member lists in their reports."""
+"""Discovers the nodes of a cluster from the member lists in their status reports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The polling state of one node: its last two status reports, or the error of the last poll."""
+"""One node as ``orbit-net top`` tracks it: its last two status reports, or the error of the last poll."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Descriptors from files: descriptor sets, as protoc writes them, and ``.proto`` files."""
+"""Loads protobuf descriptors from descriptor sets, as protoc writes them, and from ``.proto`` files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parses and prints dynamic messages as JSON or in protobuf's text format."""
+"""Parses and prints dynamic protobuf messages as JSON or in protobuf's text format."""
 
 from __future__ import annotations
 

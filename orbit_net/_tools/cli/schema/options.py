@@ -1,4 +1,4 @@
-"""The command-line options that choose where descriptors come from: files or server reflection."""
+"""The command-line options that choose where protobuf descriptors come from: files or server reflection."""
 
 from dataclasses import dataclass
 from pathlib import Path

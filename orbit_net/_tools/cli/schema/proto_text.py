@@ -1,4 +1,4 @@
-"""Prints descriptors in ``.proto`` syntax, with their comments if the descriptors have them.
+"""Prints protobuf descriptors in ``.proto`` syntax, with their comments if the descriptors have them.
 
 The order is grpcurl's: methods by name, fields and values by number, then nested declarations.
 """

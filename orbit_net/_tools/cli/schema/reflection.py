@@ -1,4 +1,4 @@
-"""Fetches descriptors by server reflection: ``grpc.reflection.v1``, falling back to ``v1alpha``."""
+"""Fetches protobuf descriptors by server reflection: ``grpc.reflection.v1``, falling back to ``v1alpha``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A protobuf schema that loads descriptors from its source on demand."""
+"""Looks up protobuf types for the command line, loading descriptors on demand from files or server reflection."""
 
 from __future__ import annotations
 

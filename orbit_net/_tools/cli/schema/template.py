@@ -1,4 +1,4 @@
-"""Builds a JSON template of a message with all its fields, for ``describe --msg-template``."""
+"""Builds a JSON template of a protobuf message with all its fields, for ``describe --msg-template``."""
 
 from __future__ import annotations
 

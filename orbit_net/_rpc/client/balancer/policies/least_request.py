@@ -1,4 +1,4 @@
-"""The least request policy (gRFC A48)."""
+"""The least request load balancing policy (gRFC A48)."""
 
 from __future__ import annotations
 

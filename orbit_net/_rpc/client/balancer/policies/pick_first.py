@@ -1,4 +1,4 @@
-"""The pick first policy: a single backend that races all addresses."""
+"""The pick first load balancing policy: all calls use the first address that connects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interfaces between a balancer and its policy.
+"""The interfaces between a channel's load balancer and its policy, such as round robin.
 
 ::
 

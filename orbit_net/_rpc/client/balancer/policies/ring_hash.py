@@ -1,4 +1,4 @@
-"""The ring hash policy: consistent hashing (gRFC A42, A76)."""
+"""The ring hash load balancing policy: consistent hashing (gRFC A42, A76)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The round robin policy."""
+"""The round robin load balancing policy."""
 
 from __future__ import annotations
 

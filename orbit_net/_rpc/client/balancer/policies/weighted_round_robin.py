@@ -1,4 +1,4 @@
-"""The weighted round robin policy (gRFC A58)."""
+"""The weighted round robin load balancing policy (gRFC A58)."""
 
 from __future__ import annotations
 
