@@ -326,7 +326,7 @@ def test_output_that_cannot_be_written(tmp_path: Path, capsys: pytest.CaptureFix
     proto.write_text('syntax = "proto3"; message M {}', encoding="utf-8")
     assert main(["gen", f"--proto-path={tmp_path}", f"--out={proto / 'out'}", str(proto)]) == 1
     complaint = capsys.readouterr().err
-    assert complaint.startswith(f"orbit-net gen: --out {proto / 'out'} is no folder that can be written to: ")
+    assert complaint.startswith(f"orbit-net gen: cannot write to --out {proto / 'out'}: ")
     assert complaint.count("\n") == 1
 
 
