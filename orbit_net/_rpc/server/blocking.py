@@ -26,6 +26,8 @@ Reply = TypeVar("Reply")
 _ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Future|Task)\[|asyncio\.").search
 """Return annotations of async results. A bare ``Task`` is more likely a message."""
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
+_NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (context|event loop)").search
+"""The errors of asyncio, trio, anyio and sniffio for a call outside their event loop."""
 
 
 @overload
@@ -78,23 +80,27 @@ class PlainMethod:
     """The handler of a method that may block, or may return an awaitable or an async iterator.
 
     Either result is handled wherever the method ran. If it is not the expected one, later calls switch over.
+    An unmarked method that fails in a thread for lack of an event loop is called again on the loop, unless it has
+    succeeded in a thread before. That is how ``return loop.run_in_executor(...)`` keeps working.
     """
 
-    __slots__ = ("_blocks", "_client_streaming", "_method", "_server_streaming")
+    __slots__ = ("_blocks", "_client_streaming", "_guessed", "_method", "_server_streaming")
 
     def __init__(self, method: Callable[[Any], Any], cardinality: Cardinality) -> None:
         self._method = method
         self._client_streaming, self._server_streaming = cardinality.value
         self._blocks = _blocks(method, streams_responses=self._server_streaming)
+        self._guessed = not getattr(method, "__orbit_blocking__", False)
 
     async def handle(self, stream: ServerStream[Any, Any]) -> None:
         """Call the method and send its responses."""
         # A single request is awaited here, so that a slow client holds no thread.
         argument = stream if self._client_streaming else await stream.recv_message()
+        result: Any = _NEEDS_LOOP
         if self._blocks:
             thread = HandlerThread(stream)
             result = await thread.run(partial(self._call, thread, stream, argument))
-        else:
+        if result is _NEEDS_LOOP:
             result = self._method(argument)
         if not self._server_streaming:
             self._blocks = not isawaitable(result)
@@ -117,7 +123,14 @@ class PlainMethod:
             raise TypeError(f"{stream.method} has a streaming response: its method must use 'yield'")
 
     def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
-        result = self._method(argument)
+        try:
+            result = self._method(argument)
+        except RuntimeError as error:
+            if self._guessed and _NO_LOOP(str(error)):
+                return _NEEDS_LOOP
+            raise
+        if not isawaitable(result):
+            self._guessed = False
         if self._server_streaming and _is_responses(result):
             _send_each(thread, stream, result)
             return _SENT
@@ -125,6 +138,7 @@ class PlainMethod:
 
 
 _SENT: Final = object()
+_NEEDS_LOOP: Final = object()
 
 
 def _is_responses(result: object) -> bool:

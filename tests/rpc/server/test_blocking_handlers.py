@@ -1,5 +1,6 @@
 """Service methods that are plain functions and generators, and run in a thread pool."""
 
+import asyncio
 import functools
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -243,3 +244,45 @@ def test_handler_of_a_blocking_server_makes_blocking_calls():
         [target] = server.listen("127.0.0.1:0")
         with sync.Channel(target, codec=RawCodec()) as channel:
             assert Stub(channel).unary(b"abc") == b"<<<"
+
+
+def in_executor(request):
+    return asyncio.get_running_loop().run_in_executor(None, bytes.upper, request)
+
+
+def with_clock(request):
+    anyio.current_time()
+    return anyio.to_thread.run_sync(bytes.upper, request)
+
+
+@pytest.mark.parametrize("start", [in_executor, with_clock])
+async def test_a_plain_method_that_needs_the_event_loop_moves_there(start, anyio_backend_name):
+    if start is in_executor and anyio_backend_name != "asyncio":
+        pytest.skip("not applicable: an idiom of asyncio")
+    threads = []
+
+    class Service(Echo):
+        def unary(self, request):
+            threads.append(threading.current_thread())
+            return start(request)
+
+    async with serving(Service()) as stub:
+        assert [await stub.unary(b"a"), await stub.unary(b"b")] == [b"A", b"B"]
+    assert threads[1:] == [threading.current_thread()] * 2
+
+
+@pytest.mark.parametrize("marked", [True, False])
+async def test_a_known_blocking_method_is_never_called_twice(marked):
+    requests = []
+
+    def unary(self, request):
+        requests.append(request)
+        return with_clock(request) if request else request
+
+    service = type("Service", (Echo,), {"unary": blocking(unary) if marked else unary})
+    async with serving(service()) as stub:
+        if not marked:
+            await stub.unary(b"")
+        with pytest.raises(RpcError):
+            await stub.unary(b"a")
+    assert requests.count(b"a") == 1
