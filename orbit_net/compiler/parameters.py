@@ -25,7 +25,7 @@ class Parameters:
         if not self.module.isidentifier() or keyword.iskeyword(self.module):
             raise CompileError(f"module={self.module!r} is not a name that Python can import")
         if self.module in ("__init__", "message_pool"):
-            raise CompileError(f"module={self.module!r} would overwrite a file of the messages")
+            raise CompileError(f"module={self.module!r} would overwrite a generated message module")
 
     @classmethod
     def parse(cls, text: str) -> Parameters:

@@ -58,7 +58,10 @@ def _free(name: str, tops: set[str]) -> str:
     while name in _TAKEN:
         name += "_"
         if name in tops:
-            raise CompileError(f"the package {name.rstrip('_')} would be called {name}, as another one is; rename one")
+            raise CompileError(
+                f"the proto package {name.rstrip('_')} has a reserved name, and its replacement {name} is taken; "
+                "rename one"
+            )
     return name
 
 

@@ -76,7 +76,7 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
     files = read_descriptors(descriptors)
     if not parameters.messages:
         if parameters.on_path:
-            raise CompileError("on_path is for those who have the messages from here as well: add messages")
+            raise CompileError("the plugin option on_path requires the option messages: add messages")
         for file in files:
             # The messages of betterproto2's own plugin are right for proto3 only.
             if file.name in names and file.edition is not Edition.PROTO3:

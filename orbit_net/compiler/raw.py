@@ -54,7 +54,7 @@ def _fields(data: bytes) -> Iterator[tuple[int, int, int, int]]:
             position += 8 if kind == _FIXED64 else 4
         else:
             # descriptor.proto and plugin.proto have no groups, so this is no descriptor at all.
-            raise ValueError(f"wire type {kind} at byte {begin}")
+            raise ValueError(f"invalid descriptor: unexpected wire type {kind} at byte {begin}")
         if position > len(data):
             raise ValueError(f"truncated field at byte {begin}")
         yield number, begin, start, position

@@ -55,4 +55,6 @@ def _refuse_clashes(found: Iterable[Module], packages: Iterable[str], name: str)
     for module in found:
         clash = f"{module.package}.{name}".removeprefix(".")
         if any(f"{package}.".startswith(f"{clash}.") for package in packages):
-            raise CompileError(f"the module of stubs would hide behind the package {clash}; choose another module=NAME")
+            raise CompileError(
+                f"the generated stub module would be shadowed by the package {clash}; choose another module=NAME"
+            )

@@ -274,7 +274,7 @@ def test_refused(gen: Gen, text: str, complaint: str) -> None:
         (["a", "a.M"], "a.proto: the module a.M would replace the class M; rename one"),
         (
             ["a", "a.services.v1"],
-            "the module of stubs would hide behind the package a.services; choose another module=NAME",
+            "the generated stub module would be shadowed by the package a.services; choose another module=NAME",
         ),
     ],
 )

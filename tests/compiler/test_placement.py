@@ -102,7 +102,7 @@ def test_the_path_needs_packages(project: Path) -> None:
 def test_two_packages_of_one_name(project: Path) -> None:
     """A name that another package has already is not given away."""
     Path("protos/a.proto").write_text('syntax = "proto3"; package google_; message M {}', encoding="utf-8")
-    with pytest.raises(CompileError, match="the package google would be called google_, as another one is"):
+    with pytest.raises(CompileError, match="package google has a reserved name, and its replacement google_ is taken"):
         compile_protos(["protos"], on_path=True)
 
 

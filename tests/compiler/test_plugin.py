@@ -113,7 +113,7 @@ def _generate(*files: FileDescriptorProto, parameter: str = "") -> CodeGenerator
         ("module=", "module='' is not a name that Python can import"),
         ("module=my-stubs", "module='my-stubs' is not a name that Python can import"),
         ("module=class", "module='class' is not a name that Python can import"),
-        ("module=__init__", "module='__init__' would overwrite a file of the messages"),
+        ("module=__init__", "module='__init__' would overwrite a generated message module"),
         ("module=a,module=b", "option 'module' is given twice"),
     ],
 )
@@ -160,14 +160,14 @@ def test_module_behind_a_package() -> None:
     """A module that a proto package of the same name would hide is refused."""
     response = _generate(_file("M", Do=".a.M"), _file("N", package="a.services.v1"))
     assert response.error == (
-        "orbit_net: the module of stubs would hide behind the package a.services; choose another module=NAME"
+        "orbit_net: the generated stub module would be shadowed by the package a.services; choose another module=NAME"
     )
 
 
 def test_descriptors_behind_a_package() -> None:
     """So is the module of descriptors."""
     response = _generate(_file("M", Do=".a.M"), _file("N", package="a.services_descriptors"))
-    assert "would hide behind the package a.services_descriptors;" in response.error
+    assert "would be shadowed by the package a.services_descriptors;" in response.error
 
 
 def test_package_that_python_cannot_import() -> None:

@@ -201,7 +201,7 @@ class Activation:
                     self._emit_lifecycle(begins=True)
                     await self._serve()
                     await self._shutdown_step("on_deactivate", self._deactivate)
-                    _log.debug("%s is deactivated", self.reference, extra={"actor": str(self.reference)})
+                    _log.debug("actor %s is deactivated", self.reference, extra={"actor": str(self.reference)})
                 await self._shutdown_step("the release", partial(release, self.reference))
         except BaseException:
             self.abandon()
@@ -246,7 +246,7 @@ class Activation:
                     return False
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
-            _log.error("activating %s failed", self.reference, exc_info=True)
+            _log.error("activating actor %s failed", self.reference, exc_info=True)
             # Later turns wait for the next activation attempt. The queued turns fail now; keeping them would retry the
             # activation without end.
             self.phase = Phase.CLOSING
@@ -260,7 +260,7 @@ class Activation:
         finally:
             waiting.end()
             self._running.pop(self, None)
-        _log.debug("%s is activated", self.reference, extra={"actor": str(self.reference)})
+        _log.debug("actor %s is activated", self.reference, extra={"actor": str(self.reference)})
         return True
 
     def _has_valid_turn(self) -> bool:
@@ -300,7 +300,7 @@ class Activation:
                 await step()
             except BaseException as error:  # noqa: BLE001 - as above
                 reraise_fatal(error)
-                _log.error("%s of %s failed", name, self.reference, exc_info=True)
+                _log.error("%s of actor %s failed", name, self.reference, exc_info=True)
         if scope.cancelled_caught:
             text = "%s of %s timed out after %g s (actors.deactivation)"
             _log.warning(text, name, self.reference, self._settings.deactivation, extra={"actor": str(self.reference)})
@@ -372,7 +372,7 @@ class Activation:
             return refusal(error.reason, _platform_of(error))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
-            _log.error("%s.%s failed", self.reference, method, exc_info=True)
+            _log.error("actor method %s.%s failed", self.reference, method, exc_info=True)
             if returned:
                 return refusal(f"the value of {method} cannot be written as JSON: {_json_text(error)}")
             return failure_of("the invocation", error)

@@ -341,7 +341,7 @@ class ActorServer(Openable):
     ) -> Activation | Failure:
         """Start an activation, or return why that is not possible."""
         if not self._tasks.opened:
-            raise ConfigurationError("the actors are not running: use 'async with' on them first")
+            raise ConfigurationError("the actor server is not running: use it inside 'async with'")
         if not self._tasks.running or self._tasks.interrupted:
             return Failure("the actor server has stopped")
         client = reply_to.client if isinstance(reply_to, Received) else None

@@ -113,15 +113,15 @@ def _ordered(invocation: Invocation, named: dict[str, Any]) -> list[Any]:
     signature = invocation.signature
     if signature is None:
         raise ConfigurationError(
-            f"the node of {invocation.reference} takes no named arguments, and the order of those of "
+            f"the node of {invocation.reference} takes no named arguments, and the parameter order of "
             f"{invocation.method} is not known; pass them by position, or use a proxy of the class"
         )
     bound = signature.bind(None, **named)
     given = [name for name in signature.parameters if name in bound.arguments]
     if signature.parameters[given[-1]].kind is inspect.Parameter.VAR_KEYWORD:
         raise ConfigurationError(
-            f"the node of {invocation.reference} takes no named arguments, and those of {invocation.method} that have "
-            "no parameter have no order"
+            f"the node of {invocation.reference} takes no named arguments, and the **kwargs of {invocation.method} "
+            "cannot be passed by position"
         )
     bound.apply_defaults()
     # Fill in defaults only for gaps. Trailing ones are left to the receiver, whose class may be newer.
@@ -212,18 +212,18 @@ class ActorType:
             if invocation.wrapped:
                 given = unwrap(given)
         except ValueError as error:
-            raise self._refusal(method, f"the arguments are not JSON: {error}") from None
+            raise self._refusal(method, f"the actor method's arguments are not JSON: {error}") from None
         if isinstance(given, dict):
             positional, named = [], given
         elif isinstance(given, list):
             positional, named = given, {}
         else:
-            raise self._refusal(method, "the arguments must be a JSON object or array")
+            raise self._refusal(method, "the actor method's arguments must be a JSON object or array")
         try:
             # Check before calling: a TypeError from the call itself could come from inside the method.
             found.check(positional, named)
         except TypeError as error:
-            raise self._refusal(method, f"the arguments do not fit: {error}") from None
+            raise self._refusal(method, f"the arguments do not fit the method's signature: {error}") from None
         return tuple(positional), named
 
     def _refusal(self, method: str, reason: str) -> InvocationFailed:

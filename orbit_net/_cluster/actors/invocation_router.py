@@ -226,7 +226,7 @@ class InvocationRouter:
                 return owner, None
             claim = await self._lookup.claim(reference)
         if claim is None:
-            raise LeaseExpired(f"the directory assigns it to {self._node_id}, but not under this node's current lease")
+            raise LeaseExpired(f"the actor is assigned to {self._node_id}, but not under this node's current lease")
         self._gate.reset()
         return self._node_id, claim
 

@@ -187,7 +187,7 @@ class Invoker:
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
         with anyio.CancelScope(deadline=until):
             return await ask(about)
-        raise OrbitTimeout(f"the directory lookup of {about} timed out")
+        raise OrbitTimeout(f"the actor directory lookup of {about} timed out")
 
     async def _invoke_local(self, invocation: Invocation, until: float) -> AwaitedInvocation:
         timers = self._links.timers

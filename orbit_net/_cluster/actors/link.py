@@ -441,7 +441,7 @@ class Link(Openable):
                 await anyio.sleep(self.settings.backoff.delay(failures, self._random))
 
     def _settle(self, reason: OrbitError, *, drained: bool) -> None:
-        _log.debug("the link to %s ended: %s", self._name, reason)
+        _log.debug("the actor invocation stream to %s ended: %s", self._name, reason)
         # A draining peer confirms by a trailer that it never read the unanswered requests. Otherwise their outcome is
         # unknown.
         if drained:

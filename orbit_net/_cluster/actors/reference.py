@@ -83,7 +83,7 @@ class ActorRef:
         try:
             return read_json(value)
         except ValueError as error:
-            raise DecodeError(f"the value of {self.reference}.{method} is not JSON: {error}") from None
+            raise DecodeError(f"the return value of {self.reference}.{method} is not JSON: {error}") from None
 
     def __repr__(self) -> str:
         return f"<ActorRef {self.reference}>"

@@ -96,7 +96,7 @@ class Lookup:
         try:
             await self._directory.release(reference)
         except OrbitError as error:
-            _log.warning("failed to release %s: %s", reference, error)
+            _log.warning("failed to release the ownership of actor %s: %s", reference, error)
         except BaseException as error:  # noqa: BLE001 - a directory may be a user's
             self._log_failure(error, reference)
 
@@ -162,12 +162,12 @@ class Lookup:
             raise
         except BaseException as error:
             self._log_failure(error, about)
-            raise ClusterError(f"the directory raised {type(error).__name__} for {about}") from error
+            raise ClusterError(f"the actor directory raised {type(error).__name__} for {about}") from error
 
     def _log_failure(self, error: BaseException, about: object) -> None:
         reraise_fatal(error)
         level = self._failing.level(anyio.current_time(), logging.ERROR)
-        _log.log(level, "directory %r failed for %s", self._directory, about, exc_info=error)
+        _log.log(level, "actor directory %r failed for %s", self._directory, about, exc_info=error)
 
     def __repr__(self) -> str:
         return f"<Lookup in {self._directory!r}>"
@@ -179,5 +179,7 @@ def _always(_: object) -> bool:
 
 def _checked(answer: Any, kind: type[Answer]) -> Answer:
     if not isinstance(answer, kind):
-        raise TypeError(f"the directory must return {getattr(kind, '__name__', kind)}, not {type(answer).__name__}")
+        raise TypeError(
+            f"the actor directory must return {getattr(kind, '__name__', kind)}, not {type(answer).__name__}"
+        )
     return answer

@@ -114,7 +114,7 @@ class StaticNodeResolver:
         """
         owner = self.cached_owner(reference)
         if owner is None:
-            raise self._nowhere(reference, f"no active node hosts the type of {reference}")
+            raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
         return owner
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
@@ -124,7 +124,7 @@ class StaticNodeResolver:
         """
         owner = choose(reference, [node for node in self._hosts(reference) if node not in without])
         if owner is None:
-            raise self._nowhere(reference, f"no other active node hosts the type of {reference}")
+            raise self._nowhere(reference, f"no other active node hosts the actor type of {reference}")
         self._pass_over(reference, frozenset(without))
         return owner
 

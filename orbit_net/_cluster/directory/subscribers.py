@@ -48,7 +48,7 @@ class Subscribers:
             except BaseException as error:  # noqa: BLE001 - a user's callback may raise anything
                 reraise_fatal(error)
                 _log.error(
-                    "directory subscriber %r failed for node %s with status %s",
+                    "actor directory subscriber %r failed for node %s with status %s",
                     change,
                     node_id,
                     status.name,

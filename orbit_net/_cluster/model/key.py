@@ -103,12 +103,12 @@ def key_of(value: Key | str | int | None) -> Key:
             return StringKey(value)
         # bool is a subclass of int
         case bool():
-            raise ConfigurationError(f"the key is {value!r}; it must be text, a number, None or a Key")
+            raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, None or a Key")
         case int():
             return Int64Key(value)
         case StringKey() | Int32Key() | Int64Key() | NoKey():
             return value
-    raise ConfigurationError(f"the key is {value!r}; it must be text, a number, None or a Key")
+    raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, None or a Key")
 
 
 def key_from_text(text: str) -> Key:

@@ -159,7 +159,7 @@ class RoutedUnicast:
     def __post_init__(self) -> None:
         object.__setattr__(self, "targets", tuple(self.targets))
         if not self.targets:
-            raise ConfigurationError("a routed unicast needs at least one node")
+            raise ConfigurationError("the route of a RoutedUnicast needs at least one node")
 
 
 Target: TypeAlias = Unicast | RoutedUnicast

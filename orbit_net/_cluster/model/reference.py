@@ -24,7 +24,7 @@ class AddressableReference(Hashed):
 
     def __post_init__(self) -> None:
         if not self.addressable_type:
-            raise ConfigurationError("an addressable reference needs a type that is not empty")
+            raise ConfigurationError("an actor reference needs a type that is not empty")
         if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
             raise ConfigurationError(f"the key of {self.addressable_type} is {self.key!r}; it must be a Key")
 

@@ -97,7 +97,7 @@ class JoinedDirectory:
             except OrbitError as error:
                 self._reason = f"the node has not joined the directory: {error}"
                 level = gate.level(anyio.current_time())
-                _log.log(level, "%s failed to join the directory, retrying: %s", info.id, error)
+                _log.log(level, "%s failed to join the actor directory, retrying: %s", info.id, error)
                 await self._resolver.aclose()
             else:
                 break
@@ -122,7 +122,7 @@ class JoinedDirectory:
         try:
             await self._resolver.set_capabilities(_hosting(node.capabilities, types))
         except OrbitError as error:  # the next keepalive writes them again
-            _log.warning("%s failed to register its actor types in the directory, retrying: %s", node.id, error)
+            _log.warning("%s failed to register its actor types in the actor directory, retrying: %s", node.id, error)
         self._published = types
         self._changed.set()
 
@@ -192,7 +192,7 @@ class JoinedDirectory:
                 with anyio.move_on_after(_SHUTDOWN_TIMEOUT):
                     await self._resolver.set_status(status)
             except OrbitError as error:
-                _log.debug("failed to publish the status %s in the directory: %s", status.name, error)
+                _log.debug("failed to publish the node status %s in the actor directory: %s", status.name, error)
 
     def __repr__(self) -> str:
         return f"<JoinedDirectory {self._resolver!r}, {self.trouble or 'joined'}>"

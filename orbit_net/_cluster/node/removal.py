@@ -50,7 +50,9 @@ async def watch_membership(parts: NodeParts, raft: RaftConsensus, readiness: Rea
             if readiness.removed is None:
                 readiness.removed = _REMOVED if was_member or not parts.config.node.joins else _NOT_ADDED
                 extra = {"node": str(parts.node_id)}
-                _log.warning("%s is not a member of Raft: %s", parts.node_id, readiness.removed, extra=extra)
+                _log.warning(
+                    "%s is not a member of the Raft cluster: %s", parts.node_id, readiness.removed, extra=extra
+                )
             # Repeated, because the node may register in the directory later. It keeps its lease, so that its actors can
             # run on_deactivate.
             parts.actors.actors.deactivate_all()

@@ -109,11 +109,11 @@ class Applier:
                 result = self._execute(entry)
             except Exception as error:  # noqa: BLE001 - a state machine may raise anything
                 if not self._waiters.failed(entry, error):
-                    _log.debug("applying entry %d raised %s", entry.index, shown(error))
+                    _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
                 return
             except BaseException as error:  # noqa: BLE001 - likewise
                 reraise_fatal(error)
-                _log.error("applying entry %d failed", entry.index, exc_info=True)
+                _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
                 failure = RaftError(f"the state machine failed with {type(error).__name__}")
                 failure.__cause__ = error
                 self._waiters.failed(entry, failure)

@@ -104,7 +104,7 @@ class Compactor:
 
     def _log_failure(self, index: int, error: BaseException) -> None:
         """Log a failed snapshot. No data is lost; the log only stays longer."""
-        _log.error("failed to take a snapshot at index %d", index, exc_info=error)
+        _log.error("failed to take a Raft snapshot at index %d", index, exc_info=error)
 
     # --- storing ---------------------------------------------------------------------------------
 

@@ -240,7 +240,7 @@ class RaftConsensus(Openable):
             driver.forget(waiter)
         # Check the waiter, not the clock: the result may have arrived in the same iteration as the timeout.
         if not waiter.done:
-            raise OutcomeUnknown("the proposal timed out; it may still be applied")
+            raise OutcomeUnknown("the Raft proposal timed out; it may still be applied")
         return waiter.index, waiter.take()
 
     async def read_index(self, *, timeout: Timeout = None) -> int:

@@ -127,7 +127,7 @@ class RaftService(RaftConsensusBase):
                     # Authenticate once: a stream carries the messages of one node.
                     if message.sender != sender:
                         if sender is not None:
-                            raise DecodeError(f"the stream of {sender} carries a message from {message.sender}")
+                            raise DecodeError(f"the Raft stream of {sender} carries a message from {message.sender}")
                         substitute = self._recognition.check(stream, message)
                         if substitute is not None:
                             replies.put(await self._consensus.ask(substitute))

@@ -126,7 +126,9 @@ class CoordinatorVerifier:
     async def _verify(self, caller: Caller, identity: TransactionId, coordinator: CoordinatorPort | None) -> str | None:
         log_id, node = identity.log_id, identity.coordinator
         if self._asking[node] >= _CONCURRENT_CHECKS:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"too many transactions are being verified with {node}")
+            raise GRPCError(
+                Status.RESOURCE_EXHAUSTED, f"too many transactions are being verified with their coordinator {node}"
+            )
         self._asking[node] += 1
         try:
             state = await self._ask(identity, coordinator)
@@ -243,7 +245,7 @@ class Callers:
         if self._lookup is None or node_id == self._own:
             return True
         if self._looking >= _CONCURRENT_LOOKUPS:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, "too many concurrent directory lookups")
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, "too many concurrent actor directory lookups")
         self._looking += 1
         try:
             await self._lookup.resolve_node(node_id)

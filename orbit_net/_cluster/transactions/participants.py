@@ -232,8 +232,10 @@ class DurableParticipants(Openable):
         if self._driver.serving:
             return
         if self.failure is not None:
-            raise StorageError(f"the participants of {self.node_id} have failed: {self.failure}") from self.failure
-        raise ConfigurationError("the participants are not open: use them inside 'async with'")
+            raise StorageError(
+                f"the transaction participants of {self.node_id} have failed: {self.failure}"
+            ) from self.failure
+        raise ConfigurationError("the transaction participants are not open: use them inside 'async with'")
 
     # --- actors ----------------------------------------------------------------------------------
 
@@ -349,7 +351,7 @@ class DurableParticipants(Openable):
         [answer] = answers
         if answer is None:
             self._check()
-            raise StorageError(f"the participants of {self.node_id} were closed")
+            raise StorageError(f"the transaction participants of {self.node_id} were closed")
         return answer
 
     async def _wait_verified(
@@ -359,7 +361,9 @@ class DurableParticipants(Openable):
             await admission.wait_verified()
         elif isinstance(order, Commit) and self._core.status(actor, order.transaction_id) is None:
             # The vote may be in a log that comes back. A refusal would make the coordinator drop its decision.
-            raise InvocationFailed(f"{self.node_id} cannot commit {order.transaction_id}: its log is not verified")
+            raise InvocationFailed(
+                f"{self.node_id} cannot commit {order.transaction_id}: its participant log is not verified"
+            )
 
     @property
     def in_doubt_transactions(self) -> list[TransactionId]:
@@ -396,7 +400,7 @@ class DurableParticipants(Openable):
         # Persist an abort too: after a crash, no coordinator would repeat it.
         self._driver.do(replace(step, records=step.records + step.lazy, lazy=()))
         await self._driver.sync()
-        _log.warning("%s is %s on %s: %s", transaction_id, kind.name, self.node_id, reason)
+        _log.warning("transaction %s is %s on %s: %s", transaction_id, kind.name, self.node_id, reason)
 
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""

@@ -148,7 +148,7 @@ class TransactionService(TransactionServiceBase):
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
         reference = target_of(Target(actor_type=request.target_actor_type, actor_key=request.target_actor_key))
         if self._elsewhere(reference, message):
-            raise GRPCError(Status.NOT_FOUND, f"there is no {reference} on {self.node_id}")
+            raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
         [own] = for_each(message, [reference])
         return await self._deliver(reference, own, sender, inline=request.inline_reply)
 
@@ -216,7 +216,7 @@ class TransactionService(TransactionServiceBase):
         try:
             state = await coordinator.get_transaction_state(identity)
         except OrbitError as error:
-            raise GRPCError(Status.UNAVAILABLE, "the coordinator is unavailable") from error
+            raise GRPCError(Status.UNAVAILABLE, "the transaction coordinator is unavailable") from error
         report = coordinator.report(identity)
         if report is None:
             return TransactionStatusResponse()
@@ -299,7 +299,9 @@ class TransactionService(TransactionServiceBase):
             case Read():
                 participant = self._participant(target)
                 if not isinstance(participant, ReadableParticipant):
-                    raise TransactionRefused(f"{target} cannot be read")
+                    raise TransactionRefused(
+                        f"{target} cannot be read in a transaction: it is not a ReadableParticipant"
+                    )
                 return ActorState(identity, _checked_type(await participant.read(), str))
             case ActorState():
                 raise TransactionRefused(f"{target} received an unrequested ActorState")
@@ -320,7 +322,9 @@ class TransactionService(TransactionServiceBase):
     async def _answer(self, reply: TransactionMessage, *, coordinated: bool) -> None:
         """Send a reply as a separate message. ``coordinated`` is whether it comes from the local coordinator."""
         if self._sender is None:
-            raise TransactionRefused(f"{self.node_id} cannot send a separate reply: it has no sender")
+            raise TransactionRefused(
+                f"{self.node_id} cannot send a two-phase commit reply: its TransactionService has no message sender"
+            )
         node = reply.transaction_id.coordinator
         if not isinstance(reply, StatusResponse) or not coordinated:
             # Votes, acknowledgements and participants' status responses go to the coordinator.
@@ -350,7 +354,7 @@ class TransactionService(TransactionServiceBase):
     def _participant(self, target: AddressableReference) -> TransactionParticipant:
         participant = self.participants.find(target)
         if participant is None:
-            raise TransactionRefused(f"there is no {target} on {self.node_id}")
+            raise TransactionRefused(f"there is no transaction participant {target} on {self.node_id}")
         return participant
 
     def _coordinator(self) -> CoordinatorPort:

@@ -35,7 +35,9 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
             batches.append(batch)
             number, checksum, size = batch.number, batch.checksum, batch.end
     if number < mark.number:
-        raise StorageDamaged(f"{directory.path} ends with write {number}, but {mark.number} were acknowledged")
+        raise StorageDamaged(
+            f"the log in {directory.path} ends with write {number}, but {mark.number} were acknowledged"
+        )
     file = directory.open(segment_name(last.file))
     file.truncate(size)
     # Sync what a killed process may have left unsynced. The truncation must be durable too, or a crash in the next
@@ -50,7 +52,9 @@ def _check_files(directory: LogDirectory, manifest: Manifest, mark: HighWaterMar
     if mark.log_id != manifest.log_id:
         raise StorageDamaged(f"{path / 'mark'} and {path / 'manifest'} belong to different logs")
     if mark.generation > manifest.generation:
-        raise StorageDamaged(f"{path / 'manifest'} is an old copy: {manifest.generation} of {mark.generation}")
+        raise StorageDamaged(
+            f"{path / 'manifest'} is an old copy: it has generation {manifest.generation}, expected {mark.generation}"
+        )
     there = directory.numbered()
     for name in sorted(manifest.files.difference(there)):
         raise StorageDamaged(f"{path / name} is missing")

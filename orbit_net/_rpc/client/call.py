@@ -205,7 +205,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if self._requested:
             raise LocalProtocolError("the request was already sent")
         if end and not self._client_streaming:
-            raise LocalProtocolError("a unary request needs one message before its end")
+            raise LocalProtocolError("a unary request needs one message before it is ended")
         if observed.calls is not None:
             call.observe(observed.calls, self._context)
         chain = self._context.chain
@@ -331,7 +331,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         """End the request stream (half-close). A unary request is already ended by its message."""
         if not self._client_streaming:
             if not self._sent:
-                raise LocalProtocolError("a unary request needs one message before its end")
+                raise LocalProtocolError("a unary request needs one message before it is ended")
             return
         if not self._requested:
             await self.send_request(end=True)
@@ -473,7 +473,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         """Return the stream to receive from. A client-streaming call may receive first, which sends its headers."""
         if not self._requested:
             if not self._client_streaming and self._call.failure is None:
-                raise LocalProtocolError("a unary request needs its message before there is anything to receive")
+                raise LocalProtocolError(
+                    "a unary request needs its message to be sent before a response can be received"
+                )
             await self.send_request()
         return await self._call.connected()
 

@@ -88,7 +88,7 @@ class FieldReader:
                 field = name, block[value + 1 : position]
             elif first & 0xE0 == 0x20:
                 if fields:
-                    raise HPACKDecodingError("a change of the table size after a field")  # §4.2
+                    raise HPACKDecodingError("a dynamic table size update after a header field")  # §4.2
                 position = self._resize(block, position)
                 continue
             else:
@@ -99,7 +99,7 @@ class FieldReader:
             fields.append(field)
             ends.append(position)
         if position > end:
-            raise HPACKDecodingError("a string is truncated")
+            raise HPACKDecodingError("an HPACK string is truncated")
         self.size = self.max_list_size - room
         return fields
 
@@ -136,7 +136,7 @@ class FieldReader:
         """Apply a dynamic table size update (§6.3), and return its end offset."""
         size, position = _integer(block, position, 0x1F)
         if size > self._max_table_size:
-            raise HPACKDecodingError("a table size above the setting")
+            raise HPACKDecodingError("a dynamic table size above SETTINGS_HEADER_TABLE_SIZE")
         self.table.maxsize = size
         return position
 
@@ -154,7 +154,7 @@ def _integer(block: bytes, position: int, mask: int) -> tuple[int, int]:
         value += (byte & 0x7F) << shift
         if byte < 0x80:
             return value, position
-    raise HPACKDecodingError("an integer is too long")
+    raise HPACKDecodingError("an HPACK integer is too long")
 
 
 def _string(block: bytes, position: int) -> tuple[bytes, int]:
@@ -163,7 +163,7 @@ def _string(block: bytes, position: int) -> tuple[bytes, int]:
     length, position = _integer(block, position, 0x7F)
     end = position + length
     if end > len(block):
-        raise HPACKDecodingError("a string is truncated")
+        raise HPACKDecodingError("an HPACK string is truncated")
     text = block[position:end]
     return decode_huffman(text) if coded else text, end
 

@@ -151,7 +151,9 @@ class ControlFrames:
         for stream in self._streams.values():
             stream.send_window += difference
             if stream.send_window > MAX_WINDOW:
-                raise RemoteProtocolError("a setting makes a window overflow", ErrorCodes.FLOW_CONTROL_ERROR)
+                raise RemoteProtocolError(
+                    "SETTINGS_INITIAL_WINDOW_SIZE makes a flow-control window overflow", ErrorCodes.FLOW_CONTROL_ERROR
+                )
             # It may have waited for the window that has just grown.
             if stream.out_size or stream.tail is not None:
                 self._state.outbox.schedule(stream)
@@ -183,7 +185,7 @@ class ControlFrames:
         error_code = int.from_bytes(data[start + 4 : start + 8], "big")
         # Streams above the previous ID may already have been retried elsewhere: raising it could run them twice.
         if state.goaway_received is not None and last > state.goaway_received:
-            raise RemoteProtocolError("GOAWAY with a higher id than the one before")
+            raise RemoteProtocolError("GOAWAY with a higher last stream ID than the previous GOAWAY")
         state.receive_goaway(last, error_code)
         if state.client:
             self._fail_unprocessed(last)

@@ -47,10 +47,10 @@ def record(report: OrcaLoadReport, values: Mapping[str, Any]) -> None:
     for name, value in values.items():
         for number in value.values() if name in _MAPPINGS and value is not None else [value]:
             if number is not None and (isinstance(number, bool) or not isinstance(number, (int, float))):
-                raise LocalProtocolError(f"the load {name} is {number!r}; it must be a number")
+                raise LocalProtocolError(f"the load metric {name} is {number!r}; it must be a number")
             # Named metrics are defined by the application and may be negative.
             if number is not None and (not math.isfinite(number) or (number < 0 and name != "named_metrics")):
-                raise LocalProtocolError(f"the load {name} is {number!r}; it must be a number of at least 0")
+                raise LocalProtocolError(f"the load metric {name} is {number!r}; it must be a number of at least 0")
     for name, value in values.items():
         if value is None:
             continue

@@ -356,7 +356,7 @@ class _Supervisor:
             _log.error("rolling restart aborted: %s %s; keeping the current workers", successor, successor.end)
             return False
         predecessor, slot.worker = slot.worker or predecessor, successor
-        _log.info("%s replaces %s", successor, predecessor)
+        _log.info("rolling restart: %s replaces %s", successor, predecessor)
         predecessor.drain()
         await self._wait_for(lambda: predecessor not in self._workers)
         return True

@@ -81,7 +81,8 @@ def build_context(config: TlsConfig, *, server: bool) -> ssl.SSLContext:
             return context
         if config.ca is None:
             raise ConfigurationError(
-                f"client_verification is {config.client_verification!r}: it needs the ca whose clients are trusted"
+                f"client_verification is {config.client_verification!r}: "
+                "it needs the ca that signs trusted client certificates"
             )
     if config.ca is None:
         _load_default_roots(context)

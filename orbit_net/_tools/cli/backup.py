@@ -62,7 +62,7 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
     first = await ask_homes(target, connection)
     running = await survey(first, connection)
     if missing := {home.node for home in first.view.homes.values()} - running.keys():
-        raise Failure(f"a backup needs every node that stores a shard; no answer from {names(missing)}")
+        raise Failure(f"a backup needs every node that stores transactional state; no answer from {names(missing)}")
     async with AsyncExitStack() as stack:
         streams = []
         for node in running:

@@ -70,7 +70,7 @@ async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
     async with any_member(target, connection) as channel:
         homes = await homes_of(channel, connection)
     if homes is None:
-        raise Failure(f"{target} does not record the homes of transactional state: upgrade it first")
+        raise Failure(f"{target} does not record the locations of transactional state: upgrade it first")
     return homes
 
 
@@ -88,7 +88,7 @@ async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = 
                 continue
             raise
         if homes is None and strict:
-            raise Failure(f"{node.key} does not record the homes of transactional state: upgrade all nodes first")
+            raise Failure(f"{node.key} does not record the locations of transactional state: upgrade all nodes first")
         if homes is not None and homes.view.node == node:
             found[node] = homes
     return found
@@ -110,7 +110,8 @@ async def vacate(first: Homes, node: NodeId, removal: Removal, connection: Conne
         return
     if node not in running and not removal.accept_loss:
         raise Failure(
-            f"{node.key} stores shard {names(shards)} and does not answer: start it and repeat the command, or add "
+            f"{node.key} stores transactional state shard {names(shards)} and does not answer: "
+            "start it and repeat the command, or add "
             "--accept-loss if its data is gone for good"
         )
     receiver = _receiver(first, running, node, removal.to) if shards else node

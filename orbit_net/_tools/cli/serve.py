@@ -61,7 +61,7 @@ def run(
     found = None if application is None else find_application(application)
     if isinstance(found, OrbitNode):
         if config is not None or listen is not None:
-            raise Failure(f"{application} is a node already, with a configuration of its own", 2)
+            raise Failure(f"{application} is an OrbitNode with its own configuration: omit --config and --listen", 2)
         _serve_node(found, workers, loop, json=json)
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
@@ -78,7 +78,7 @@ def run(
 
 def _serve_node(node: OrbitNode, workers: int, loop: Loop, *, json: bool) -> None:
     if workers > 1:
-        raise Failure("a node is one process: --workers is for services without a configuration", 2)
+        raise Failure("a cluster node is one process: --workers applies only to plain gRPC services", 2)
     telemetry = node.config.telemetry
     log_to_stderr(telemetry.log_level, "json" if json else telemetry.log_format)
     anyio.run(serve_node, node, backend=loop)

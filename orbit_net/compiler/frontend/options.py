@@ -58,7 +58,7 @@ class _Option(Cursor):
     def apply(self) -> None:
         node, (parts, at, _) = self._node, self._statement
         if parts[0] == "uninterpreted_option" or (parts[0] == "map_entry" and isinstance(node, Message)):
-            raise ParseError("only the compiler sets it", at)
+            raise ParseError("only the compiler may set this option", at)
         if parts[0] == "features" and node.file.edition < Edition.E2023:
             raise ParseError("features are allowed only in editions", at)
         if len(parts) > _MAX_DEPTH:
@@ -73,7 +73,7 @@ class _Option(Cursor):
             message, values = field.target, _entered(values, field, [Values()])[0]
         field = self._field(message, parts[-1], inside, at)
         if field in values and field.label is not Label.REPEATED:
-            raise ParseError("it is set already", at)
+            raise ParseError("the option is set already", at)
         if isinstance(field.target, Message) and self.token != "{":
             self.expected("a message in braces")
         value = self._value(field, len(parts), text_format=False)

@@ -78,5 +78,5 @@ async def test_arguments_of_another_implementation(text):
     async with cluster("n1", "c1", actor=Mirror) as (nodes, _):
         for node in nodes:
             reference = node.ref("Mirror", "1").reference
-            with pytest.raises(InvocationFailed, match="the arguments are not JSON: "):
+            with pytest.raises(InvocationFailed, match="arguments are not JSON: "):
                 await node.invoke(Invocation(reference, "echo", text))

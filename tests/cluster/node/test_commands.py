@@ -359,8 +359,8 @@ def test_nobody_has_to_be_told(monkeypatch, caplog, tmp_path):
     ("arguments", "text"),
     [
         ([], "there is nothing to serve"),
-        (["--config=a.toml", "--workers=2"], "a node is one process"),
-        (["shop:node", "--config=a.toml"], "shop:node is a node already, with a configuration of its own"),
+        (["--config=a.toml", "--workers=2"], "a cluster node is one process"),
+        (["shop:node", "--config=a.toml"], "shop:node is an OrbitNode with its own configuration"),
     ],
 )
 def test_a_mistake_with_serve(arguments, text, tmp_path, monkeypatch, capsys):

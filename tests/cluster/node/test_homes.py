@@ -192,7 +192,7 @@ async def test_decision_outlives_a_participant_that_starts_without_its_log(tmp_p
         await nodes.stop("b")
         shutil.rmtree(tmp_path / "b")
         await nodes.ready("b", "ab")
-        with pytest.raises(Exception, match="its log is not verified") as raised:
+        with pytest.raises(Exception, match="its participant log is not verified") as raised:
             await nodes["b"].transactions.participants.commit(actor, identity)
         assert not isinstance(raised.value, TransactionRefused), "a refusal is final"
 
@@ -263,7 +263,7 @@ async def test_removed_node_takes_no_state_back_into_its_outdated_log(tmp_path, 
         await nodes.fill("a")
         assert await nodes.cli("members remove @ b", "a") == 0
         assert await nodes.cli("members remove @ a", "a") != 0
-        assert "b was removed before" in capsys.readouterr().err
+        assert "b was removed from the cluster" in capsys.readouterr().err
         assert await nodes.balances("b") == FILLED
 
 

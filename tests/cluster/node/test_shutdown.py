@@ -164,7 +164,9 @@ async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, 
             return {info.id.key for info in nodes["a"].directory.nodes if info.status.name == "ACTIVE"}
 
         await eventually(
-            lambda: "c is not a member of Raft: the node was removed" in caplog.text and active() == {"a", "b"}
+            lambda: (
+                "c is not a member of the Raft cluster: the node was removed" in caplog.text and active() == {"a", "b"}
+            )
         )
         assert "the node was removed from the cluster" in (await nodes.report("c")).not_ready[0]
         assert await nodes.keys_on("c") == []

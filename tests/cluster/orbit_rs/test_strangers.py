@@ -236,7 +236,7 @@ class Caught:
         ("plain", {"b": 2, "a": 1, "d": "y"}, [1, 2, 3, "y"]),
         ("keyword", {"c": 9, "a": 1}, [1, 2, 9]),
         ("any_name", {"a": 1}, [1]),
-        ("any_name", {"a": 1, "z": 1}, "have no order"),
+        ("any_name", {"a": 1, "z": 1}, "cannot be passed by position"),
         ("odd", {"a": 1}, [1]),
         ("odd", {"a": 1, "c": 2}, "Ledger/a.odd"),
     ],

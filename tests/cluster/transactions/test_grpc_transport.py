@@ -357,7 +357,7 @@ async def test_a_node_that_fails_again_and_again_is_left_alone():
             with pytest.raises(NetworkError) as raised:
                 await sender.send_message(actor("gone"), Commit(ID))
             assert raised.value.status is Status.UNAVAILABLE
-        with pytest.raises(ConnectError, match="circuit to gone:1 is open"):
+        with pytest.raises(ConnectError, match="circuit breaker for gone:1 is open"):
             await sender.send_message(actor("gone"), Commit(ID))
         result = await sender.broadcast_message([actor("gone"), actor("a")], Commit(ID))
         assert isinstance(result.failed[actor("gone")], ConnectError)

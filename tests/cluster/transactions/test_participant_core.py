@@ -119,7 +119,7 @@ def test_what_cannot_be_done_is_a_no():
         ("Account/a failed", [TransactionOperation("1", A, "crash")], A),
         ("Account/a failed", [TransactionOperation("1", A, "full disk")], A),
         ("Account/a failed", [TransactionOperation("1", A, "odd")], A),
-        ("there is no operation for Account/a", [], A),
+        ("the transaction has no operation for Account/a", [], A),
         (
             "the actor type 'Ship' is not registered as a participant",
             [TransactionOperation("1", A, "x")],

@@ -183,7 +183,7 @@ async def test_who_is_not_here():
         await service.send_transaction_message(request(Commit(ID), B))
     assert (raised.value.status, raised.value.message) == (
         Status.NOT_FOUND,
-        "there is no Account/b on default:here",
+        "there is no transaction participant Account/b on default:here",
     )
     with pytest.raises(GRPCError) as raised:
         await service.send_transaction_message(request(Acknowledge(ID, A), coordinator_of(HERE)))
@@ -196,7 +196,10 @@ async def test_a_broadcast_says_how_it_went_for_each():
     other = AddressableReference("Account", StringKey("c"))
     response = await service.broadcast_transaction_message(broadcast(Commit(ID), B, A, other))
     assert (response.successful_sends, response.failed_sends) == (1, 2)
-    assert response.errors == ["Account/b: never prepared", "Account/c: there is no Account/c on default:here"]
+    assert response.errors == [
+        "Account/b: never prepared",
+        "Account/c: there is no transaction participant Account/c on default:here",
+    ]
     assert [result.success for result in response.results] == [False, True, False]
     assert reply_of(response.results[0]) == Acknowledge(ID, B, success=False, error="never prepared")
     assert response.results[2].reply is None
@@ -345,7 +348,10 @@ async def test_peers_that_do_not_take_answers_in_the_response():
     assert not response.success
     assert "participants are unknown" in response.error_message
     response = await serving((A, Recorder())).send_transaction_message(request(Commit(ID), inline=False))
-    assert response.error_message == "default:here cannot send a separate reply: it has no sender"
+    assert (
+        response.error_message
+        == "default:here cannot send a two-phase commit reply: its TransactionService has no message sender"
+    )
 
 
 async def test_health():

@@ -513,7 +513,7 @@ def test_the_manifest_of_before_a_checkpoint_is_refused(tmp_path):
     log.checkpoint([b"state"])
     log.close()
     (tmp_path / "manifest").write_bytes(manifest)
-    with pytest.raises(StorageDamaged, match="manifest is an old copy: 1 of 2"):
+    with pytest.raises(StorageDamaged, match="manifest is an old copy: it has generation 1, expected 2"):
         read(tmp_path)
 
 

@@ -326,10 +326,10 @@ async def test_the_circuit():
             with pytest.raises(NetworkError, match="nobody listens"):
                 await stub.unary(b"x")
         tried = len(network.connects)
-        with pytest.raises(NetworkError, match="the circuit to node1:50051 is open") as raised:
+        with pytest.raises(NetworkError, match="the circuit breaker for node1:50051 is open") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
-        with pytest.raises(ConnectError, match="the circuit to node1:50051 is open"):
+        with pytest.raises(ConnectError, match="the circuit breaker for node1:50051 is open"):
             await pool.get_connection(ONE)
         assert len(network.connects) == tried
         assert await (await stub_of(pool, TWO)).unary(b"x") == b"x"
@@ -356,7 +356,7 @@ async def test_a_probe_that_its_caller_left():
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
             await until(lambda: service.under_way)
-            with pytest.raises(RpcError, match="the circuit to node1:50051 is open"):
+            with pytest.raises(RpcError, match="the circuit breaker for node1:50051 is open"):
                 await stub.unary(b"x")
             tasks.cancel_scope.cancel()
         async with stub.chat() as call:
@@ -403,7 +403,7 @@ async def test_wrong_use():
         stub = await stub_of(pool)
         with pytest.raises(ConfigurationError, match="once"):
             await pool.__aenter__()
-    with pytest.raises(NetworkError, match="the pool is closed"):
+    with pytest.raises(NetworkError, match="the connection pool is closed"):
         await stub.unary(b"x")
 
 

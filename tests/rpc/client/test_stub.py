@@ -200,14 +200,14 @@ async def test_misuse_of_a_unary_call():
         async with channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
             with pytest.raises(LocalProtocolError, match="needs its message"):
                 await call.recv_message()
-            with pytest.raises(LocalProtocolError, match="one message before its end"):
+            with pytest.raises(LocalProtocolError, match="one message before it is ended"):
                 await call.send_request(end=True)
             with pytest.raises(LocalProtocolError):
                 await call.end()
             await call.send_request()
             with pytest.raises(LocalProtocolError, match="already sent"):
                 await call.send_request()
-            with pytest.raises(LocalProtocolError, match="one message before its end"):
+            with pytest.raises(LocalProtocolError, match="one message before it is ended"):
                 await call.end()
             await call.send_message(b"x")
             with pytest.raises(LocalProtocolError, match="already sent"):

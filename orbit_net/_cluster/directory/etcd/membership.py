@@ -224,7 +224,11 @@ class Membership:
         except LeaseExpired as error:
             if not self._superseded:
                 self._superseded = True
-                _log.warning("%s; this process hosts no actors until the other one exits: stop one of the two", error)
+                _log.warning(
+                    "duplicate node ID: %s; this process hosts no actors until the other one exits: "
+                    "stop one of the two",
+                    error,
+                )
             await anyio.sleep(self._seconds / 3)
         except OrbitError as error:
             text = "failed to register the node %s, retrying: %s"

@@ -110,7 +110,7 @@ class Ownership:
             if found is not None:
                 self._owners[reference] = found
                 return found[0]
-        raise self._nowhere(reference, f"failed to place {reference}: the nodes that host its type keep changing")
+        raise self._nowhere(reference, f"failed to place actor {reference}: the nodes that host its type keep changing")
 
     def _hosts(self, reference: AddressableReference, without: Collection[NodeId]) -> list[NodeId]:
         infos = [member.info for member in self._members]
@@ -126,7 +126,7 @@ class Ownership:
             if found is None:
                 await self._sync()  # a node may have joined before its watch event has arrived
                 if not self._hosts(reference, without):
-                    raise self._nowhere(reference, f"no active node hosts the type of {reference}")
+                    raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
             return found
         node = self._keys.node(member.info.id)
         try:

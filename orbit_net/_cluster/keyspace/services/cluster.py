@@ -111,7 +111,7 @@ class ClusterService(Guarded, ClusterBase):
         for member in answer.members:
             if member.id == answer.header.member_id:
                 return member
-        raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {address} did not report its own name")
+        raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {address} did not report its own member name")
 
     async def member_remove(self, request: MemberRemoveRequest) -> MemberRemoveResponse:
         """Remove a member."""

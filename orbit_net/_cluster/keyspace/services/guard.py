@@ -55,7 +55,7 @@ class Guard:
                 raise GRPCError(*TIMED_OUT) from error
             except (StorageError, RaftError, InternalError, DecodeError) as error:
                 self._check_running()  # the driver has logged why it stopped
-                _log.error("key space call %s failed", stream.method, exc_info=True)
+                _log.error("etcd API call %s failed", stream.method, exc_info=True)
                 raise GRPCError(Status.INTERNAL, f"etcdserver: internal error ({type(error).__name__})") from error
 
         return allowed

@@ -109,7 +109,7 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
         for start in range(0, size, _PIECE):
             digest.update(file.read(min(_PIECE, size - start)))
         if digest.digest() != backup.checksum:
-            raise DecodeError(f"{path} was cut or changed: its checksum is wrong")
+            raise DecodeError(f"{path} is truncated or corrupt: its checksum is wrong")
         file.seek(len(header))
         _collect(backup, _parts(file, progress))
     return backup
@@ -138,7 +138,10 @@ def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
             backup.sections.append(Section(view.node, shards, decode_states(records).states))
     stored = sorted(shard for section in backup.sections for shard in section.shards)
     if not views or any(sorted(view.homes) != stored for view in views):
-        raise DecodeError("the backup does not hold each shard exactly once: the nodes disagreed about their homes")
+        raise DecodeError(
+            "the backup does not hold each shard of actor state exactly once: "
+            "the nodes disagreed about which of them stores each shard"
+        )
     if backup.raft is not None and backup.raft.keyspace:
         backup.keyspace = Keyspace()
         for _ in backup.keyspace.restore_pieces(iter(backup.snapshot)):

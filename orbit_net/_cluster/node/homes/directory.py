@@ -224,10 +224,12 @@ class HomeDirectory:
                 answer = await HomesServiceStub(channel).exchange_views(view_to_proto(own), timeout=_TIMEOUT)
             view: View | None = view_from_proto(answer)
             if view is not None and view.node != node:
-                raise NodeNotFound(f"{view.node} answers at the address of {node}")
+                raise NodeNotFound(f"expected the node {node}, but {view.node} answers at its address")
         except OrbitError as error:
             if not (isinstance(error, RpcError) and error.status is Status.UNIMPLEMENTED):
-                _log.debug("%s did not exchange homes with %s: %s", self.node_id, node, error)
+                _log.debug(
+                    "%s failed to exchange the locations of transactional state with %s: %s", self.node_id, node, error
+                )
                 if self.core.difference(node):  # stopping a node that disagrees ends the disagreement
                     del views[node]
                 return False
@@ -313,7 +315,7 @@ class HomeDirectory:
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
         """Return the home of an actor. Raises :class:`ClusterError`."""
         if reference.addressable_type not in self._types:
-            raise AddressableNotFound(f"no active node hosts the type of {reference}")
+            raise AddressableNotFound(f"no active node hosts the actor type of {reference}")
         if self.cached_owner(reference) is None:
             await self.wait_verified()
         owner = self.cached_owner(reference)

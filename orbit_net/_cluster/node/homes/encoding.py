@@ -72,7 +72,7 @@ def decode_states(chunks: Iterable[bytes]) -> Stored:
     log = MemoryVoteLog()
     try:
         if rest:
-            raise ValueError("the last record is incomplete")
+            raise ValueError("the last record of the transactional state is incomplete")
         for record in map(decode_record, lines):
             if not isinstance(record, Kept | Known | Pruned):
                 raise TypeError(type(record).__name__)

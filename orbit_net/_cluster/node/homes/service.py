@@ -144,10 +144,13 @@ class HomesService(HomesServiceBase):
             return  # that node may have taken the shards over already
         if target == homes.node_id or not await homes.exchange(target):
             raise ClusterError(
-                f"{homes.node_id.key} cannot move its state to {target.key}: no other node answers there"
+                f"{homes.node_id.key} cannot move its transactional state to {target.key}: no other node answers there"
             )
         if not core.record.homes or core.views.get(target) is None:
-            raise ClusterError("the homes are not recorded yet: start and upgrade all nodes in [peers] first")
+            raise ClusterError(
+                "the locations of transactional state are not recorded yet: "
+                "start and upgrade all nodes in [peers] first"
+            )
         async with self._receiving:  # shards that arrived after the export would move without their states
             with homes.frozen():
                 await self._drain_votes()
@@ -172,7 +175,7 @@ class HomesService(HomesServiceBase):
             await homes.update(lambda record: replace(record, target=None))
             raise ClusterError(f"{text}: {error.message}") from error
         await homes.receive(view_from_proto(answer))
-        _log.info("%s moved %d states to %s", homes.node_id, len(stored.states), target)
+        _log.info("%s moved the transactional state of %d actors to %s", homes.node_id, len(stored.states), target)
 
     async def resume_moves(self) -> None:
         """Finish a move that was interrupted, until cancelled."""
@@ -190,7 +193,8 @@ class HomesService(HomesServiceBase):
         decided = [each for each in coordinator.unfinished if each.phase is Phase.COMMITTING]
         if not await _until(lambda: not any(each.waiting for each in decided), coordinator.config.resend_max + _DRAIN):
             raise ClusterError(
-                f"{self._homes.node_id.key} has decisions that their participants have not received: start the nodes "
+                f"{self._homes.node_id.key} has commit decisions that their participants have not received: "
+                "start the nodes "
                 "of the actors that 'orbit-net tx list' shows there"
             )
 
@@ -214,11 +218,17 @@ class HomesService(HomesServiceBase):
         homes, core = self._homes, self._homes.core
         name = homes.node_id.key
         if not core.record.homes:
-            raise ClusterError(core.pending() or "the homes are not recorded yet: start all nodes in [peers] first")
+            raise ClusterError(
+                core.pending()
+                or "the locations of transactional state are not recorded yet: start all nodes in [peers] first"
+            )
         if core.record.target is not None:
-            raise ClusterError(f"{name} is moving its own state to {core.record.target.key}")
+            raise ClusterError(f"{name} is moving its own transactional state to {core.record.target.key}")
         if core.retired:
-            raise TransactionRefused(f"{name} was removed before: start it with an empty node.data folder")
+            raise TransactionRefused(
+                f"node {name} was removed from the cluster earlier: "
+                "to reuse it, start it with an empty node.data folder"
+            )
         present = (await homes.custody.export()).states
         # After an interrupted attempt the log has some of these states already, and they passed this check then.
         theirs = frozenset() if core.record.source == source else shards
@@ -244,13 +254,17 @@ class HomesService(HomesServiceBase):
                     if core.lost:
                         await self._check_verified()
                     if await homes.exchange(node):
-                        raise ClusterError(f"{node.key} is running: run 'orbit-net members accept-loss' against it")
+                        raise ClusterError(
+                            f"cannot declare the state of {node.key} lost here, as it is running: "
+                            "run 'orbit-net members accept-loss' against it"
+                        )
                 shards = core.lost if node == homes.node_id else core.view.shards_on(node)
                 if not shards:
                     raise ClusterError(core.pending() or f"{node.key} has lost no transactional state")
                 await self._take_over(node, shards, stored, unconfirmed=False)
             _log.warning(
-                "an operator accepted the loss of shard %s: %s serves it with %d states from a backup",
+                "an operator accepted the loss of transactional state shard %s: "
+                "%s serves it with %d actors from a backup",
                 names(shards),
                 homes.node_id,
                 len(stored.states),
@@ -273,7 +287,7 @@ class HomesService(HomesServiceBase):
             if not first:
                 await stream.send_message(StatePart())
             if await stream.recv_message() is None:
-                raise GRPCError(Status.ABORTED, "the backup was abandoned")
+                raise GRPCError(Status.ABORTED, "the backup was abandoned by its client")
 
         with _statuses():
             await next_step(first=True)

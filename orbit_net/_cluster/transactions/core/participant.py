@@ -328,7 +328,7 @@ class ParticipantCore:
     def _try(self, actor: AddressableReference, operations: Sequence[TransactionOperation]) -> str | None:
         """Return the state after the operations, or None if they only read. Raises :class:`TransactionRefused`."""
         if not operations:
-            raise TransactionRefused(f"there is no operation for {actor}")
+            raise TransactionRefused(f"the transaction has no operation for {actor}")
         behaviour = self._behaviour(actor)
         try:
             text = self.text(actor)

@@ -121,7 +121,7 @@ async def _watch_load(
     """Pass on the load reports that a server sends every ``period`` seconds. Returns if it has no ORCA service."""
     request = OrcaLoadReportRequest(report_interval=timedelta(seconds=period))
     if await _watch(context, _LOAD, request, LoadReport, on_report, lambda _: None, backoff, random):
-        _log.warning("%r does not report its load", context.transport)
+        _log.warning("%r does not send ORCA load reports", context.transport)
 
 
 async def _watch(

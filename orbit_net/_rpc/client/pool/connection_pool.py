@@ -186,7 +186,7 @@ class ConnectionPool(Openable):
             resolver_for(endpoint)  # validate now instead of on the first call
         found = self.endpoint(endpoint)
         if found.breaker is not None and found.breaker.refuses(self._context.clock()):
-            raise ConnectError(f"the circuit to {endpoint} is open after repeated failures")
+            raise ConnectError(f"the circuit breaker for {endpoint} is open after repeated failures")
         found.ready()
         if connection is None:
             connection = self._connections[endpoint] = PooledConnection(self, endpoint)
@@ -195,7 +195,7 @@ class ConnectionPool(Openable):
     def endpoint(self, name: str) -> Endpoint:
         """Return the state of an endpoint, creating it if necessary. Used by pooled connections."""
         if self.closed:
-            raise NetworkError("the pool is closed")
+            raise NetworkError("the connection pool is closed")
         if not self._owner.opened:
             raise ConfigurationError("the pool is not open: use it inside 'async with ConnectionPool(...) as pool'")
         endpoint = self._endpoints.get(name)

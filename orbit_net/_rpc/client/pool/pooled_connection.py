@@ -53,7 +53,9 @@ class _PooledCall:
         if endpoint.breaker is not None:
             self._ticket = endpoint.begin(now)
             if self._ticket is None:
-                return Failure(Status.UNAVAILABLE, f"the circuit to {endpoint.name} is open after repeated failures")
+                return Failure(
+                    Status.UNAVAILABLE, f"the circuit breaker for {endpoint.name} is open after repeated failures"
+                )
         self._began = now
         # Counted here, not in request(): a call that is never started occupies no stream.
         self._member.active += 1

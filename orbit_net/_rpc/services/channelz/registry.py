@@ -38,7 +38,7 @@ class ChannelzRegistry:
 
     def __init__(self, *, trace: int = 32, clock: Callable[[], float] = time) -> None:
         if trace < 0:
-            raise ConfigurationError(f"trace is {trace!r}; it must not be negative")
+            raise ConfigurationError(f"the channelz trace length is {trace!r}; it must not be negative")
         self._trace = trace
         self._clock = clock
         self._ids = count(1)

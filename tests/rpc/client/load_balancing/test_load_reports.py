@@ -121,11 +121,11 @@ class Reporting(Echo):
         return request
 
     async def sum(self, requests):
-        with pytest.raises(LocalProtocolError, match="the load qps is -1; it must be a number of at least 0"):
+        with pytest.raises(LocalProtocolError, match="the load metric qps is -1; it must be a number of at least 0"):
             current_call().record_load(qps=-1)
-        with pytest.raises(LocalProtocolError, match="the load eps is nan"):
+        with pytest.raises(LocalProtocolError, match="the load metric eps is nan"):
             current_call().record_load(eps=float("nan"))
-        with pytest.raises(LocalProtocolError, match="the load costs is 'x'; it must be a number"):
+        with pytest.raises(LocalProtocolError, match="the load metric costs is 'x'; it must be a number"):
             current_call().record_load(costs={"a": "x"})
         return b"0"
 
@@ -183,7 +183,7 @@ def test_metrics_measure():
     metrics.set(qps=None)
     assert metrics.report().rps_fractional == 10
     assert repr(metrics) == "<LoadMetrics 10.0 calls/s, 2.5 errors/s>"
-    with pytest.raises(LocalProtocolError, match="the load qps is -1"):
+    with pytest.raises(LocalProtocolError, match="the load metric qps is -1"):
         metrics.set(qps=-1)
 
 

@@ -341,5 +341,5 @@ def test_what_cannot_be_told():
     """Anything but a channel or a server is refused, and so is a negative trace."""
     with pytest.raises(ConfigurationError, match="neither a Channel, a ConnectionPool nor a Server"):
         ChannelzRegistry().add(object())
-    with pytest.raises(ConfigurationError, match="trace is -1"):
+    with pytest.raises(ConfigurationError, match="trace length is -1"):
         ChannelzRegistry(trace=-1)
