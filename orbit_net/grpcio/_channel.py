@@ -49,6 +49,8 @@ _USER_AGENT: Final = f"grpc-python/{__version__}"
 _CLOSED: Final = Ending(StatusCode.CANCELLED, "Channel closed!")
 _COLLECTED: Final = Ending(StatusCode.CANCELLED, "Cancelled upon garbage collection!")
 _ITERATOR_FAILED: Final = Ending(StatusCode.UNKNOWN, "Exception iterating requests!")
+_CALLBACK_SECONDS: Final = 0.25
+"""The longest time that the reader of a failed stream waits for the call's done callbacks."""
 
 
 class _Callbacks:
@@ -276,6 +278,8 @@ class _Rendezvous(RpcError, base.Call, base.Future):
     Dropping the last reference cancels the call, unless it has a done callback.
     """
 
+    _has_callbacks = False
+
     def __init__(self, exchange: _Exchange) -> None:
         super().__init__()
         self._exchange = exchange
@@ -337,6 +341,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
         exchange = self._exchange
         if exchange.ending is not None:
             return False
+        self._has_callbacks = True
         exchange.callbacks.append(callback)
         if self.done():  # in the meantime
             exchange.changed()
@@ -377,7 +382,24 @@ class _Rendezvous(RpcError, base.Call, base.Future):
                 exchange.reject_response()
         if self.code() is StatusCode.OK:
             raise StopIteration
+        if self._has_callbacks:
+            self._wait_for_callbacks()
         raise self
+
+    def _wait_for_callbacks(self) -> None:
+        """Let the done callbacks see a failure before the reader does, as they nearly always do in grpcio.
+
+        google-api-core loses the error of a stream in the other order. A callback may wait for the reader, or be the
+        reader, so the wait is short.
+        """
+        exchange = self._exchange
+        threads = exchange.thread.threads
+        finished = threads.new_lock()
+        finished.acquire()
+        exchange.callbacks.append(finished.release)
+        exchange.changed()
+        threads.acquire(finished, _CALLBACK_SECONDS)
+        self._has_callbacks = False
 
     def next(self) -> Any:
         return self.__next__()

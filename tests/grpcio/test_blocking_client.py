@@ -255,3 +255,23 @@ def test_simple_stubs(target):
     assert list(grpcio.experimental.stream_stream(iter([b"a"]), target, CHAT, insecure=True)) == [b"a"]
     assert _cached_channel.cache_info().currsize == 1
     _cached_channel.cache_clear()
+
+
+def test_reader_of_a_failed_stream_waits_for_its_done_callbacks(target, monkeypatch):
+    monkeypatch.setattr("orbit_net.grpcio._channel._CALLBACK_SECONDS", 60)
+    requests, order, read = queue.SimpleQueue(), [], threading.Event()
+
+    def done(call):
+        read.wait(0.02)  # a reader that did not wait would overtake it
+        order.append("callback")
+
+    with grpcio.insecure_channel(target, [("grpc.enable_http_proxy", 0)]) as channel:
+        call = channel.stream_stream(CHAT)(iter(requests.get, None))
+        call.add_done_callback(done)
+        call.cancel()
+        with pytest.raises(grpcio.RpcError):
+            next(call)
+        order.append("reader")
+        read.set()
+        requests.put(None)
+    assert order == ["callback", "reader"]
