@@ -81,7 +81,9 @@ def _check_name(path, old_kind):
     if not hasattr(owner, name):
         return None if inspect.isclass(owner) and name in members(owner) else _GONE
     # A deprecated alias is served by the module's __getattr__, so it is in neither of the two.
-    if inspect.ismodule(owner) and name in vars(owner) and name not in getattr(owner, "__all__", [name]):
+    # The grpcio adapter's __all__ must equal grpcio's, so its additional names are not listed there.
+    is_listed = inspect.ismodule(owner) and not owner.__name__.startswith("orbit_net.grpcio")
+    if is_listed and name in vars(owner) and name not in getattr(owner, "__all__", [name]):
         return "is no longer in __all__"
     value = getattr(owner, name)
     kind = kind_of(inspect.getattr_static(owner, name, value))

@@ -1,1 +1,3 @@
 """Helpers of grpcio that programs import."""
+
+__all__: list[str] = []

@@ -1,1 +1,3 @@
 """Helpers of grpcio for threads."""
+
+__all__: list[str] = []
