@@ -202,3 +202,36 @@ def test_loading_reports_a_missing_file_an_invalid_file_and_the_switch(project, 
     monkeypatch.setenv("GRPC_PYTHON_DISABLE_DYNAMIC_STUBS", "true")
     with pytest.raises(NotImplementedError, match="DISABLE_DYNAMIC_STUBS"):
         grpcio.protos("styled_base.proto")
+
+
+CALL = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+if sys.argv[1] == "orbit_net.grpcio":
+    sys.modules["grpc"] = None
+from styled import shop_pb2 as m, shop_pb2_grpc as s
+
+class Shop(s.ShopServicer):
+    def Talk(self, requests, context):
+        yield from requests
+
+    def Get(self, request, context):
+        return m.StyledBase(a_b=request.str)
+
+server = s.grpc.server(ThreadPoolExecutor(2))
+s.add_ShopServicer_to_server(Shop(), server)
+target, direct = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}", (("grpc.enable_http_proxy", 0),)
+server.start()
+with s.grpc.insecure_channel(target, direct) as channel:
+    [item] = s.ShopStub(channel).Talk(iter([m.Item(str="a")]))
+print(s.grpc.__name__, s.Shop.Get(item, target, direct, insecure=True).a_b)
+server.stop(None).wait()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("implementation", ["grpc", "orbit_net.grpcio"])
+def test_generated_services_run_on_grpcio_and_on_the_adapter_without_it(project, implementation):
+    assert generate() == 0
+    command = [sys.executable, "-c", CALL, implementation]
+    assert subprocess.check_output(command, cwd="out", text=True, timeout=60) == f"{implementation} a\n"

@@ -32,10 +32,11 @@ def serve():
 
     with ExitStack() as stack:
 
-        def start(register):
+        def start(register, credentials=None):
             server = grpc.server(stack.enter_context(ThreadPoolExecutor(8)))
             register(server)
-            port = server.add_insecure_port("127.0.0.1:0")
+            address = "127.0.0.1:0"
+            port = server.add_secure_port(address, credentials) if credentials else server.add_insecure_port(address)
             server.start()
             stack.callback(lambda: server.stop(0).wait())
             return f"127.0.0.1:{port}"

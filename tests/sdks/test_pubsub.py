@@ -13,6 +13,8 @@ from google.protobuf import any_pb2, empty_pb2
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
+from support.certificates import Site
+
 TOPIC, SUBSCRIPTION, MISSING = "projects/p/topics/t", "projects/p/subscriptions/s", "projects/p/topics/missing"
 WAIT = 30
 
@@ -120,3 +122,16 @@ async def test_async_clients_publish_pull_and_get_rich_errors(broker):
         with pytest.raises(exceptions.NotFound) as caught:
             await publisher.publish(topic=MISSING, messages=[api.PubsubMessage(data=b"1")])
         assert caught.value.reason == "NO_SUCH_RESOURCE"
+
+
+@pytest.mark.anyio
+async def test_clients_create_their_own_tls_channels(serve, tmp_path, monkeypatch):
+    """Without the emulator, they combine the default roots with google-auth's metadata plugin."""
+    site = Site(tmp_path)
+    address = serve(Broker().register, grpc.ssl_server_credentials([(site.server.key_pem(), site.server.chain)]))
+    monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(site.ca))
+    options = {"credentials": AnonymousCredentials(), "client_options": {"api_endpoint": address}}
+    with pubsub_v1.PublisherClient(**options) as publisher:
+        assert publisher.publish(TOPIC, b"1").result(WAIT) == "1"
+    async with api.PublisherAsyncClient(**options) as publisher:
+        assert (await publisher.publish(topic=TOPIC, messages=[api.PubsubMessage(data=b"2")])).message_ids == ["2"]
