@@ -98,7 +98,7 @@ class Server(grpclib.server.Server):
         :class:`RuntimeError` if the server has been started before.
         """
         if self._server is not None:
-            raise RuntimeError("the server was started already")
+            raise RuntimeError("cannot start the server: it was started already")
         if sum(given is not None for given in (path, sock, port if host is None else host)) != 1:
             raise ValueError("specify exactly one of host and port, path, or sock")
         sockets: list[socket.socket] = []

@@ -112,7 +112,7 @@ class MemoryNetwork:
         """Connect to ``target``. Raises :class:`ConnectError` if it is down or has no server."""
         self.connects.append(target)
         if target in self.down or target not in self._accept:
-            raise ConnectError(f"nobody listens at {target}")
+            raise ConnectError(f"cannot connect: no in-memory server listens at {target}")
         ours, theirs = memory_pair()
         self.streams.append((ours, theirs))
         self._tasks.start_soon(self._accept[target], theirs)

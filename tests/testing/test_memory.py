@@ -61,7 +61,7 @@ async def test_a_network_of_servers():
         async with anyio.create_task_group() as tasks, Server([Echo()], codec=RawCodec()) as server:
             network = MemoryNetwork(tasks)
             network.serve("a:1", server.serve_stream)
-            with pytest.raises(ConnectError, match="nobody listens at b:1"):
+            with pytest.raises(ConnectError, match="no in-memory server listens at b:1"):
                 await network.connect("b:1")
             async with Channel(
                 "a:1", codec=RawCodec(), connector=network.connector("a:1"), settings=settings

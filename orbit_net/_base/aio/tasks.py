@@ -384,4 +384,4 @@ class _StartStatus:
 
 
 def _closed(*_: object) -> object:
-    raise RuntimeError("cannot start a task: its owner is not open")
+    raise RuntimeError("cannot start a background task: the object that would run it is not open")

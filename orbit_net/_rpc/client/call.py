@@ -203,7 +203,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         if call.failure is not None:
             raise call.error()
         if self._requested:
-            raise LocalProtocolError("the request was already sent")
+            raise LocalProtocolError("cannot start the call: the request was already sent")
         if end and not self._client_streaming:
             raise LocalProtocolError("a unary request needs one message before it is ended")
         if observed.calls is not None:
@@ -267,7 +267,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             end = True
         replay = call.replay
         if replay.ended:
-            raise LocalProtocolError("the request was already ended")
+            raise LocalProtocolError("cannot send on the call: the request was already ended")
         if data is None:
             if self._listeners:
                 message = await self._context.events.dispatch_message(message)
@@ -337,7 +337,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             await self.send_request(end=True)
             return
         if self._call.replay.ended:
-            raise LocalProtocolError("the request was already ended")
+            raise LocalProtocolError("cannot send on the call: the request was already ended")
         stream = self._call.stream
         if stream is None or stream.failure is not None or stream.ended:
             stream = await self._stream_to_send()

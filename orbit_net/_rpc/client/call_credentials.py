@@ -77,7 +77,7 @@ class CallCredentials:
         allow_plaintext: bool = False,
     ) -> None:
         if not callable(provider):
-            raise ConfigurationError(f"a provider of call credentials is a function, not {type(provider).__name__}")
+            raise ConfigurationError(f"the call credentials provider must be a function, not {type(provider).__name__}")
         self._provider = provider
         self._blocking = not (iscoroutinefunction(provider) or iscoroutinefunction(type(provider).__call__))
         self._allow_plaintext = allow_plaintext

@@ -113,7 +113,7 @@ class Dialer:
         if self._failure_log is None:
             self._failure_log = LogRateLimiter.for_connections()
         level, extra = self._failure_log.level(anyio.current_time()), {"peer": self._name, "delay": delay}
-        _log.log(level, "%s; next attempt in %.1f s", error, delay, extra=extra)
+        _log.log(level, "connection attempt failed: %s; next attempt in %.1f s", error, delay, extra=extra)
         audience = observed.connections
         if audience is not None:
             from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - lazy import

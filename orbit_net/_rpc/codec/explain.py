@@ -102,11 +102,11 @@ class _Walk:
         try:
             value, after = prefix(self._data, position)
         except Broken:
-            raise _Fault("a tag is longer than five bytes or larger than 32 bits", position, path) from None
+            raise _Fault("a field tag is longer than five bytes or larger than 32 bits", position, path) from None
         except IndexError:
-            raise _Fault("a tag is cut off", position, path) from None
+            raise _Fault("a field tag is truncated", position, path) from None
         if after > end:
-            raise _Fault("a tag is cut off", position, path)
+            raise _Fault("a field tag is truncated", position, path)
         return value, after
 
     def _value(self, position: int, tag: int, end: int, field: Field | None, depth: int, path: str) -> None:
@@ -155,7 +155,7 @@ class _Walk:
         try:
             varints(values)
         except Broken:
-            raise _Fault("a packed varint is longer than ten bytes or cut off", start, path) from None
+            raise _Fault("a packed varint is truncated or longer than ten bytes", start, path) from None
 
     def _delimited(self, start: int, stop: int, kind: Kind, depth: int, path: str) -> None:
         if kind.type == "string" and kind.verify_utf8:

@@ -59,7 +59,7 @@ def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> A
     except ValueError as error:
         raise ParseError(f"{cls.__name__}: invalid JSON: {error}") from None
     except RecursionError:
-        raise ParseError(f"{cls.__name__}: nested too deeply") from None
+        raise ParseError(f"cannot parse {cls.__name__}: the input is nested too deeply") from None
     return _read(cls, value, _Options(ignore_unknown, python=False))
 
 
@@ -72,7 +72,7 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _reject_constant(name: str) -> None:
-    raise ValueError(f"{name} must be quoted")
+    raise ValueError(f"{name} must be quoted in JSON")
 
 
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_reject_constant)
@@ -90,7 +90,7 @@ def _read(cls: Any, value: Any, options: _Options) -> Any:
     except Invalid as error:
         raise error.error(f"{cls.__name__}{error.path}: {error}") from None
     except RecursionError:
-        raise ParseError(f"{cls.__name__}: nested too deeply") from None
+        raise ParseError(f"cannot parse {cls.__name__}: the input is nested too deeply") from None
 
 
 def _reader_of(cls: Any, options: _Options) -> Read:
@@ -272,7 +272,7 @@ def _read_map(key_type: str, item: Read, values: Any, depth: int) -> dict[Any, A
             error.within(f"[{key!r:.80}]")
             raise
     if len(out) != len(values):
-        raise Invalid("two keys of the map are the same value")
+        raise Invalid("two keys of a map field convert to the same value")
     return {key: value for key, value in out.items() if value is not None}
 
 
@@ -313,7 +313,7 @@ def _read_enum(kind: Kind, names: dict[Any, int], members: Members, options: _Op
 
 def _read_value(cls: Any, items: dict[str, Read], value: Any, depth: int) -> Any:
     if depth <= 0:
-        raise Invalid("nested too deeply")
+        raise Invalid("the message is nested too deeply")
     if value is None:
         name = "null_value"
     elif isinstance(value, (bool, str)):
@@ -331,7 +331,7 @@ def _read_any(cls: Any, options: _Options, found: Any, depth: int) -> Any:
     if not isinstance(found, Mapping):
         raise unexpected("an object", found)
     if depth <= 0:
-        raise Invalid("nested too deeply")
+        raise Invalid("the message is nested too deeply")
     if not found:
         return cls()
     rest = dict(found)

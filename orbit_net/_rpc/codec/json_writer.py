@@ -211,7 +211,7 @@ def _write_enum(names: dict[int, str | None], closed: bool, value: Any, _: int) 
 
 def _write_value(items: dict[str, Write], message: Any, depth: int) -> Any:
     if depth <= 0:
-        raise Invalid("nested too deeply")
+        raise Invalid("the message is nested too deeply")
     chosen = [name for name in items if getattr(message, name) is not None]
     if not chosen:
         return None
@@ -226,7 +226,7 @@ def _write_any(options: _Options, message: Any, depth: int) -> dict[str, Any]:
     if not message.type_url and not message.value:
         return {}
     if depth <= 0:
-        raise Invalid("nested too deeply")
+        raise Invalid("the message is nested too deeply")
     try:
         cls = find_type(type(message), message.type_url)
         packed = parse(cls, message.value)

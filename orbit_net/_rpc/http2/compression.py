@@ -67,7 +67,7 @@ def decompress(message: bytes, encoding: str | None, accepted: Collection[str], 
     """
     if encoding not in _WINDOW_BITS or encoding not in accepted:
         shown = "a grpc-encoding" if encoding is None else f"the grpc-encoding {encoding[:64]!r}"
-        raise MessageError(Status.INTERNAL, f"a message is compressed with {shown} that is not accepted here")
+        raise MessageError(Status.INTERNAL, f"cannot decompress a message: it uses {shown} that is not accepted")
     inflater = zlib.decompressobj(_WINDOW_BITS[encoding])
     try:
         inflated, rest = _inflate(inflater, message, limit)
@@ -119,7 +119,7 @@ def check_encodings(compression: str | None, accepted: Collection[str]) -> None:
     """Check the compression settings of a channel or a server; raises :class:`ConfigurationError`."""
     known = f"{' and '.join(map(repr, ENCODINGS))} are known"
     if compression is not None and compression not in _WINDOW_BITS:
-        raise ConfigurationError(f"compression is {compression!r}; {known}, and None compresses nothing")
+        raise ConfigurationError(f"compression is {compression!r}; {known}, and None disables compression")
     unknown = [accepted] if isinstance(accepted, str) else [name for name in accepted if name not in _WINDOW_BITS]
     if unknown or len(set(accepted)) < len(accepted):
         raise ConfigurationError(f"accept_compression is {accepted!r}; it must be a collection of names, {known}")

@@ -154,7 +154,7 @@ class Connection:
         """Send the headers of a new request and return the id of its stream; ``early`` follows the pseudo headers."""
         state = self.state
         if not state.can_open:
-            raise LocalProtocolError("no stream can be opened on this connection now")
+            raise LocalProtocolError("cannot open a stream: the HTTP/2 connection accepts no new streams now")
         self._check_list_size(template, (*extra, *early))
         stream = state.add_stream(state.next_stream_id)
         state.next_stream_id += 2
@@ -177,7 +177,7 @@ class Connection:
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.DATA_END if end else Input.DATA))
         if step is None:
-            raise LocalProtocolError(f"a message may not be sent now on {stream!r}")
+            raise LocalProtocolError(f"cannot send a message in the current state of {stream!r}")
         stream.send_phase = step
         size = len(message) + 5
         stream.out.append(pack_prefix(type(message) is CompressedMessage, size - 5))
@@ -198,7 +198,7 @@ class Connection:
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.DATA_END))
         if step is None:
-            raise LocalProtocolError(f"the stream may not be ended now: {stream!r}")
+            raise LocalProtocolError(f"cannot send END_STREAM in the current state of {stream!r}")
         stream.send_phase = step
         stream.tail = END
         self.outbox.schedule(stream)
@@ -208,7 +208,7 @@ class Connection:
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.HEADERS_END))
         if step is None:
-            raise LocalProtocolError(f"trailers may not be sent now on {stream!r}")
+            raise LocalProtocolError(f"cannot send trailers in the current state of {stream!r}")
         self._check_list_size(template, extra)
         stream.send_phase = step
         stream.tail = (template, extra)
@@ -372,7 +372,7 @@ class Connection:
     ) -> None:
         step = self._grammar.get((stream.send_phase, Input.HEADERS))
         if step is None or stream.send_phase is not Phase.START:
-            raise LocalProtocolError(f"headers may not be sent now on {stream!r}")
+            raise LocalProtocolError(f"cannot send headers in the current state of {stream!r}")
         stream.send_phase = step
         self.guard.answered = True
         block = self.state.encoder.encode(template, extra, early)
@@ -385,7 +385,7 @@ class Connection:
         if extra and limit is not None:
             size = template.size + list_size(extra)
             if size > limit:
-                raise LocalProtocolError(f"{size} bytes of headers; the peer accepts {limit}")
+                raise LocalProtocolError(f"cannot send {size} bytes of headers; the peer accepts {limit}")
 
     def __repr__(self) -> str:
         side = "client" if self.client else "server"

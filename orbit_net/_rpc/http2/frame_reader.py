@@ -132,7 +132,7 @@ class FrameReader:
             # RFC 9113 §4.2. The length is untrusted: check it before buffering anything.
             if length > self._max_frame:
                 raise RemoteProtocolError(
-                    f"a frame of {length} bytes, the limit is {self._max_frame}", ErrorCodes.FRAME_SIZE_ERROR
+                    f"received a frame of {length} bytes, the limit is {self._max_frame}", ErrorCodes.FRAME_SIZE_ERROR
                 )
             # RFC 9113 §6.10: nothing may come between HEADERS and the last CONTINUATION,
             # or two blocks would be mixed in one table.

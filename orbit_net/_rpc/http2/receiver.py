@@ -162,7 +162,7 @@ class ControlFrames:
         if stream_id:
             raise RemoteProtocolError(f"PING on stream {stream_id}")
         if end - start != 8:
-            raise RemoteProtocolError(f"PING of {end - start} bytes", ErrorCodes.FRAME_SIZE_ERROR)
+            raise RemoteProtocolError(f"received a PING of {end - start} bytes, not 8", ErrorCodes.FRAME_SIZE_ERROR)
         opaque = data[start:end]
         if not flags & ACK:
             self._guard.ping(calls=self._state.open_streams > 0)
@@ -178,7 +178,9 @@ class ControlFrames:
         if stream_id:
             raise RemoteProtocolError(f"GOAWAY on stream {stream_id}")
         if end - start < 8:
-            raise RemoteProtocolError(f"GOAWAY of {end - start} bytes", ErrorCodes.FRAME_SIZE_ERROR)
+            raise RemoteProtocolError(
+                f"received a truncated GOAWAY of {end - start} bytes", ErrorCodes.FRAME_SIZE_ERROR
+            )
         # GOAWAY may repeat (RFC 9113 §6.8): twice for a graceful shutdown, and again for an error.
         self._guard.control()
         last = int.from_bytes(data[start : start + 4], "big") & MAX_STREAM_ID
@@ -205,11 +207,13 @@ class ControlFrames:
         self._guard.window_update()
         if not stream_id:
             if not increment:
-                raise RemoteProtocolError("WINDOW_UPDATE of 0")
+                raise RemoteProtocolError("received WINDOW_UPDATE with an increment of 0")
             # RFC 9113 §6.9.1: no window may exceed 2^31-1; on the connection's that ends the connection, on a stream's
             # the stream.
             if state.outbox.window + increment > MAX_WINDOW:
-                raise RemoteProtocolError("the connection's window overflows", ErrorCodes.FLOW_CONTROL_ERROR)
+                raise RemoteProtocolError(
+                    "WINDOW_UPDATE overflows the connection window", ErrorCodes.FLOW_CONTROL_ERROR
+                )
             state.outbox.open_window(increment)
             return
         stream = self._streams.get(stream_id)
@@ -219,7 +223,9 @@ class ControlFrames:
                 self._receiver.check_not_idle(stream_id, "WINDOW_UPDATE")
             return
         if not increment:
-            self._receiver.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+            self._receiver.break_stream(
+                stream, ErrorCodes.PROTOCOL_ERROR, "received WINDOW_UPDATE with an increment of 0"
+            )
         elif stream.send_window + increment > MAX_WINDOW:
             self._receiver.break_stream(stream, ErrorCodes.FLOW_CONTROL_ERROR, "the stream's window overflows")
         else:
@@ -242,7 +248,7 @@ _FRAMES: Final = {
 
 def _word(data: bytes, start: int, end: int, what: str) -> int:
     if end - start != 4:
-        raise RemoteProtocolError(f"{what} of {end - start} bytes, not 4", ErrorCodes.FRAME_SIZE_ERROR)
+        raise RemoteProtocolError(f"received {what} of {end - start} bytes, not 4", ErrorCodes.FRAME_SIZE_ERROR)
     return int.from_bytes(data[start:end], "big")
 
 
@@ -281,7 +287,9 @@ class Receiver:
         # then either count the bytes as unread or drop them, or the window would leak.
         size = end - start
         if not self._window.charge(charge):
-            raise RemoteProtocolError("more DATA than the connection's window", ErrorCodes.FLOW_CONTROL_ERROR)
+            raise RemoteProtocolError(
+                "received more DATA than the connection window allows", ErrorCodes.FLOW_CONTROL_ERROR
+            )
         stream = self._streams.get(stream_id)
         payload = size if flags & PADDED else charge or size
         # Empty DATA frames are a flood vector (CVE-2019-9518), unless they end an open stream.

@@ -125,11 +125,11 @@ class PeerSettings:
                 continue  # RFC 9113 §6.5.2: unknown settings are ignored
             # RFC 9113 §8.4: a server must not enable push.
             if identifier == SettingCodes.ENABLE_PUSH and value and not self._client:
-                raise RemoteProtocolError("setting: a server enables push")
+                raise RemoteProtocolError("invalid SETTINGS: a server must not enable push")
             try:
                 validator[SettingCodes(identifier)] = value
             except InvalidSettingsValueError as error:
-                raise RemoteProtocolError(f"setting: {error}", ErrorCodes(error.error_code)) from error
+                raise RemoteProtocolError(f"invalid SETTINGS: {error}", ErrorCodes(error.error_code)) from error
             # One at a time: a frame may name a setting twice, and the last counts.
             if identifier in _KEPT:
                 setattr(self, _KEPT[identifier], value)

@@ -194,7 +194,9 @@ class ConnectionState:
         phase = self._moves.get((self.phase, move))
         if phase is None:
             what = move.name.lower().replace("_", " ")
-            raise LocalProtocolError(f"{what} on a connection that is {self.phase.name.lower()}")
+            raise LocalProtocolError(
+                f"the event '{what}' is not allowed on a connection that is {self.phase.name.lower()}"
+            )
         self.phase = phase
 
     def send_goaway(self, last_stream_id: int, error_code: int, debug_data: bytes) -> None:

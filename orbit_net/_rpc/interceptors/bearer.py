@@ -34,7 +34,7 @@ class BearerToken:
         if isinstance(token, str) and not is_token(token):
             raise ConfigurationError("the bearer token is empty, or has whitespace or a character outside ASCII")
         if not isinstance(token, str) and not callable(token):
-            raise ConfigurationError(f"a bearer token is a str or an async function, not {type(token).__name__}")
+            raise ConfigurationError(f"a bearer token must be a str or an async function, not {type(token).__name__}")
         self._token = token
         self._allow_plaintext = allow_plaintext
 

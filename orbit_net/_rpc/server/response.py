@@ -75,7 +75,7 @@ def conclude(
     lost: tuple[str, str] | None = None
     if limit is not None and (size := template.size + list_size(fields)) > limit:
         fields, names = _fitted(status, message, details is not None, extra, limit - template.size)
-        lost = " and ".join(names), f"{size} bytes of headers; the peer accepts {limit}"
+        lost = " and ".join(names), f"cannot send {size} bytes of headers; the peer accepts {limit}"
         if not fields:
             template = HeaderTemplate([*template.fields, *_status_fields(status)])
     stream.send_trailers(template, fields)

@@ -332,8 +332,8 @@ class _Supervisor:
         pause = slot.restarts.next(anyio.current_time() - started_at if worker.serving else 0.0)
         if pause is None:
             text = f"{worker} {worker.end} soon after starting, as did {slot.restarts.failures - 1} before it"
-            raise ConfigurationError(f"{text}; see their stderr output")
-        _log.warning("%s %s; restarting it in %g s", worker, worker.end, pause)
+            raise ConfigurationError(f"server processes keep failing: {text}; see their stderr output")
+        _log.warning("lost a server process: %s %s; restarting it in %g s", worker, worker.end, pause)
         await anyio.sleep(pause)
         if slot.worker is worker and not self._stopping:
             slot.worker = self._launch(slot)

@@ -227,7 +227,7 @@ class HandlerThread:
 
     def _check_thread(self) -> None:
         if self.on_loop:
-            raise LocalProtocolError("a blocking operation of a call was used in the event loop's thread")
+            raise LocalProtocolError("a blocking method of ServerStream cannot be called in the event loop's thread")
 
     def _new_reply(self) -> _Reply:
         self._check_thread()

@@ -39,7 +39,7 @@ def with_call(
     finally:
         _records.reset(token)
     if not records:
-        raise ConfigurationError(f"{method!r} did not make a call with a unary response")
+        raise ConfigurationError(f"with_call() needs a blocking stub method with a unary response, not {method!r}")
     return reply, records[-1]
 
 

@@ -423,7 +423,7 @@ class Connection:
         except anyio.get_cancelled_exc_class() as error:
             reraise_fatal(error)
             if not is_loop_shutdown(error):  # a foreign cancellation from the byte stream would end only this task
-                raise InternalError("writing was cancelled by the byte stream") from error
+                raise InternalError("writing to the connection failed: the transport raised a cancellation") from error
         finally:
             if not rests:
                 self._writing = False

@@ -54,10 +54,10 @@ async def _exchange(server: TcpAddress, query: bytes) -> bytes:
                 reader = BufferedByteReceiveStream(stream)
                 return await reader.receive_exactly(int.from_bytes(await reader.receive_exactly(2)))
             except anyio.IncompleteRead:
-                raise ConnectError("it closed the connection without a response") from None
+                raise ConnectError("the DNS server closed the connection without a response") from None
             except LOST as error:
                 raise ConnectError(describe_loss(error)) from error
-    raise ConnectError(f"timed out after {_TIMEOUT:g} s")
+    raise ConnectError(f"the DNS query timed out after {_TIMEOUT:g} s")
 
 
 def _query(host: str, kind: int) -> bytes:

@@ -98,18 +98,18 @@ async def _open(stream: ByteStream, proxy: Proxy, address: TcpAddress) -> bytes:
         if end is None:
             # Check the first bytes early: another protocol may never send a blank line.
             if not _looks_like_http(answer):
-                raise _TunnelError(f"it does not speak HTTP: it sent {_text(answer)}")
+                raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}")
             if len(answer) > _LONGEST:
-                raise _TunnelError(f"its answer has more than {_LONGEST} bytes of headers")
+                raise _TunnelError(f"the proxy's response has more than {_LONGEST} bytes of headers")
             answer += await stream.receive(_CHUNK)
             continue
         status = _STATUS.match(answer)
         if status is None:
-            raise _TunnelError(f"it does not speak HTTP: it sent {_text(answer)}")
+            raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}")
         if status[1].startswith(b"2"):
             return answer[end.end() :]
         if not status[1].startswith(b"1"):
-            raise _TunnelError(f"it answered {_text(answer)}{_advice(status[1], proxy)}")
+            raise _TunnelError(f"the proxy answered CONNECT with {_text(answer)}{_advice(status[1], proxy)}")
         answer = answer[end.end() :]  # an interim response, RFC 9110 §15.2
 
 

@@ -121,7 +121,7 @@ def _check(path: str) -> None:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
             raise OSError(errno.EADDRINUSE, "the path exists and is not a socket")
         if _is_live(path):
-            raise OSError(errno.EADDRINUSE, "it is in use: a server listens there")
+            raise OSError(errno.EADDRINUSE, "the socket path is in use: a server listens there")
     except FileNotFoundError:
         if os.path.islink(path):
             raise OSError(errno.EADDRINUSE, "the path is a dangling symbolic link") from None

@@ -133,4 +133,4 @@ def _variable(found: re.Match[str]) -> str:
     try:
         return os.environ[found[1]]
     except KeyError:
-        raise Failure(f"a header needs the variable {found[1]}, which is not set", 2) from None
+        raise Failure(f"a header needs the environment variable {found[1]}, which is not set", 2) from None

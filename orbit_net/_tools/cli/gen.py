@@ -78,7 +78,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def _folder(given: str) -> Path:
     if not given:  # it would mean the working directory, and is usually an unset variable
-        raise argparse.ArgumentTypeError("the name of the folder is empty")
+        raise argparse.ArgumentTypeError("the output directory must not be an empty string")
     return Path(given)
 
 

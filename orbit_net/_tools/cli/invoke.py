@@ -131,4 +131,4 @@ def _value(answer: Content) -> Any:
             raise Failure(description)
         case Undelivered(description):
             raise Failure(f"the invocation did not reach the actor: {description}")
-    raise Failure(f"unexpected response of the type {type(answer).__name__}")
+    raise Failure(f"the invocation got an unexpected response of the type {type(answer).__name__}")

@@ -51,4 +51,4 @@ def open_input(data: str) -> InputText:
     try:
         return InputText(os.open(os.path.expanduser(data[1:]), os.O_RDONLY), data[1:])
     except OSError as error:
-        raise Failure(f"{data[1:]}: {error.strerror}") from error
+        raise Failure(f"cannot read {data[1:]}: {error.strerror}") from error

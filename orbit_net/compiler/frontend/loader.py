@@ -125,7 +125,7 @@ def _text(path: Path) -> str:
     with path.open("rb") as file:
         data = file.read(_MAX_SIZE + 1)
     if len(data) > _MAX_SIZE:
-        raise OSError(f"it is larger than {_MAX_SIZE // 1_048_576} MiB")
+        raise OSError(f"the file is larger than {_MAX_SIZE // 1_048_576} MiB")
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         text = data.decode("utf-32" if data.startswith(codecs.BOM_UTF32_LE) else "utf-16")
     elif b"\0" in data[:2]:

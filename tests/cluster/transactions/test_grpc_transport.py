@@ -325,7 +325,7 @@ async def test_a_broadcast_that_reaches_nobody(caplog):
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
         some = await sender.broadcast_message([actor("a"), actor("gone")], Commit(ID))
         assert not some.reached_nobody
-        with pytest.raises(NetworkError, match="nobody listens") as raised:
+        with pytest.raises(NetworkError, match="no in-memory server listens") as raised:
             some.raise_for_failures()
         with pytest.raises(NetworkError):
             some.raise_for_failures()

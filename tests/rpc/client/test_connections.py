@@ -204,7 +204,7 @@ async def test_idle_after_the_backoff():
         (b"SSH-2.0-OpenSSH_9.6\r\n", "does not speak HTTP/2: its first bytes are b'SSH-2.0-OpenSSH_"),
         (b"220", "does not speak HTTP/2: its first bytes are b'220'"),
         (b"", "closed by the peer"),
-        (b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\0\0", "setting: Setting 5 has invalid value 0"),
+        (b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\0\0", "invalid SETTINGS: Setting 5 has invalid value 0"),
     ],
 )
 @pytest.mark.usefixtures("virtual_time")

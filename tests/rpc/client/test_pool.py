@@ -323,7 +323,7 @@ async def test_the_circuit():
         network.down.add(ONE)
         stub = await stub_of(pool)
         for _ in range(2):
-            with pytest.raises(NetworkError, match="nobody listens"):
+            with pytest.raises(NetworkError, match="no in-memory server listens"):
                 await stub.unary(b"x")
         tried = len(network.connects)
         with pytest.raises(NetworkError, match="the circuit breaker for node1:50051 is open") as raised:
@@ -349,7 +349,7 @@ async def test_a_probe_that_its_caller_left():
     async with pooled(service, config=config, breaker=breaker, clock=clock) as (pool, network):
         network.down.add(ONE)
         stub = await stub_of(pool)
-        with pytest.raises(RpcError, match="nobody listens"):
+        with pytest.raises(RpcError, match="no in-memory server listens"):
             await stub.unary(b"x")
         network.down.clear()
         clock.now += 10
@@ -387,7 +387,7 @@ async def test_without_a_circuit_breaker():
         network.down.add(ONE)
         stub = await stub_of(pool)
         for _ in range(10):
-            with pytest.raises(RpcError, match="nobody listens"):
+            with pytest.raises(RpcError, match="no in-memory server listens"):
                 await stub.unary(b"x")
         assert (await pool.get_stats()).endpoints[ONE].breaker is None
 

@@ -38,9 +38,17 @@ def nested(levels, inner=b""):
             Scalars,
             "Scalars.an_int32 at byte 1 of 12: field 3: the varint is longer than",
         ),
-        (b"\x80", Scalars, "Scalars at byte 0 of 1: a tag is cut off"),
-        (b"\x98\x80\x80\x80\x80\x00\x01", Scalars, "Scalars at byte 0 of 7: a tag is longer than five bytes or larger"),
-        (b"\x98\x80\x80\x80\x10\x01", Scalars, "Scalars at byte 0 of 6: a tag is longer than five bytes or larger"),
+        (b"\x80", Scalars, "Scalars at byte 0 of 1: a field tag is truncated"),
+        (
+            b"\x98\x80\x80\x80\x80\x00\x01",
+            Scalars,
+            "Scalars at byte 0 of 7: a field tag is longer than five bytes or larger",
+        ),
+        (
+            b"\x98\x80\x80\x80\x10\x01",
+            Scalars,
+            "Scalars at byte 0 of 6: a field tag is longer than five bytes or larger",
+        ),
         (b"\x00\x01", Scalars, "Scalars at byte 0 of 2: invalid field number 0"),
         (b"\x80\x00\x01", Scalars, "Scalars at byte 0 of 3: invalid field number 0"),
         (b"\x18\x01\x07\x01", Scalars, "Scalars at byte 2 of 4: invalid field number 0"),
@@ -65,7 +73,7 @@ def nested(levels, inner=b""):
             "Scalars.a_string at byte 1 of 1: field 14: the length is longer than five bytes or cut off",
         ),
         (b"\x72\x03ab\xff", Scalars, "Scalars.a_string at byte 4 of 5: invalid UTF-8: invalid start byte"),
-        (b"\x72\x03\xed\xa0\x80", Scalars, "Scalars.a_string at byte 2 of 5: no UTF-8"),
+        (b"\x72\x03\xed\xa0\x80", Scalars, "Scalars.a_string at byte 2 of 5: invalid UTF-8"),
         (b"\x09\0\0\0\0", Scalars, "Scalars.a_double at byte 1 of 5: field 1: expected 8 bytes, but only 4 are left"),
         (b"\x15\0\0", Scalars, "Scalars.a_float at byte 1 of 3: field 2: expected 4 bytes, but only 2 are left"),
         (b"\xfd\x01\0\0", Scalars, "Scalars at byte 2 of 4: field 31: expected 4 bytes, but only 2 are left"),
@@ -77,18 +85,22 @@ def nested(levels, inner=b""):
         (
             b"\x1a\x02\x01\x80",
             Lists,
-            "Lists.an_int32 at byte 2 of 4: a packed varint is longer than ten bytes or cut off",
+            "Lists.an_int32 at byte 2 of 4: a packed varint is truncated or longer than ten bytes",
         ),
-        (b"\x1a\x0b" + b"\xff" * 10 + b"\0", Lists, "Lists.an_int32 at byte 2 of 13: a packed varint is longer than"),
+        (
+            b"\x1a\x0b" + b"\xff" * 10 + b"\0",
+            Lists,
+            "Lists.an_int32 at byte 2 of 13: a packed varint is truncated or longer than",
+        ),
         (
             b"\x32\x04\x0a\x02\x72\x05",
             Everything,
-            "Everything.inside.scalars.a_string at byte 5 of 6: field 14: 5 bytes",
+            "Everything.inside.scalars.a_string at byte 5 of 6: field 14: the length is 5 bytes",
         ),
         (
             b"\x32\x06\x0a\x04\x72\x05ab",
             Everything,
-            "Everything.inside.scalars.a_string at byte 5 of 8: field 14: 5 bytes",
+            "Everything.inside.scalars.a_string at byte 5 of 8: field 14: the length is 5 bytes",
         ),
         # What would be complete if the occurrences were joined is not.
         (b"\x0a\x01\x18\x0a\x01\x05", Everything, "Everything.scalars.an_int32 at byte 3 of 6: field 3: the varint"),
@@ -214,7 +226,10 @@ def test_integers(kind):
         (ours.WellKnown(instant=datetime.datetime(2000, 1, 1)), "WellKnown.instant: the datetime 2000-01-01 00:00:00"),
         (ours.WellKnown(any="x"), "WellKnown.any: expected Any, got str 'x'"),
         (Everything(number="x"), "Everything.number: expected an int32, got str 'x'"),
-        (Everything(inside=Everything(many=[Everything(class_="x")])), "Everything.inside.many[0].class_: an int32 is"),
+        (
+            Everything(inside=Everything(many=[Everything(class_="x")])),
+            "Everything.inside.many[0].class_: expected an int32",
+        ),
     ],
 )
 def test_values_that_do_not_fit(message, text):

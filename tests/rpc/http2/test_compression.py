@@ -210,7 +210,7 @@ def test_the_accept_header():
     ("compression", "accepted", "text"),
     [
         ("zip", ENCODINGS, "compression is 'zip'; 'gzip' and 'deflate' are known"),
-        ("identity", ENCODINGS, "None compresses nothing"),
+        ("identity", ENCODINGS, "None disables compression"),
         (None, ("gzip", "br"), "accept_compression is"),
         (None, "gzip", "collection of names"),
         (None, ("gzip", "gzip"), "accept_compression is"),

@@ -121,9 +121,9 @@ class RingHash:
         header: Any = self.header
         # Header names are lower case (RFC 9113 §8.2), so any other key would never match.
         if header is not None and (not isinstance(header, str) or not header or header != header.lower()):
-            raise invalid_argument("RingHash.header", header, "the key of metadata, in lower case")
+            raise invalid_argument("RingHash.header", header, "a metadata key in lower case")
         if header is not None and header.endswith("-bin"):
-            raise invalid_argument("RingHash.header", header, "the key of metadata that is text")
+            raise invalid_argument("RingHash.header", header, "a metadata key that does not end in -bin")
 
 
 @set_module("orbit_net.client")
@@ -204,7 +204,7 @@ class OutlierDetection:
         instance("OutlierDetection.failure_percentage", self.failure_percentage, FailurePercentage)
         # A backend has one record and one ejection flag, so nested detection would have no effect.
         if isinstance(self.child, OutlierDetection):
-            raise invalid_argument("OutlierDetection.child", self.child, "another policy than OutlierDetection")
+            raise invalid_argument("OutlierDetection.child", self.child, "any other balancing policy")
         check_balancing("OutlierDetection.child", self.child, optional=False)
 
 

@@ -52,7 +52,9 @@ class ServiceConfig:
         for config in self.methods:
             for name in config.names:
                 if name in self._by_name:
-                    raise ConfigurationError(f"ServiceConfig.methods: {name!r} is named twice; each name may be once")
+                    raise ConfigurationError(
+                        f"ServiceConfig.methods: {name!r} is named twice; a name may appear in only one MethodConfig"
+                    )
                 self._by_name[name] = config
         if self.load_balancing or self.balancing is not None:
             from orbit_net._rpc.client.balancer.config import (  # noqa: PLC0415 - most channels have one server

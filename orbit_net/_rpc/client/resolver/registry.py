@@ -100,9 +100,9 @@ def register_resolver(scheme: str, factory: ResolverFactory) -> None:
     Raises :class:`ConfigurationError` if the scheme is invalid, built in or already registered.
     """
     if not _SCHEME(scheme):
-        raise ConfigurationError(f"the scheme {scheme!r} must be lower-case letters, digits, '+', '-' and '.'")
+        raise ConfigurationError(f"the resolver scheme {scheme!r} must be lower-case letters, digits, '+', '-' and '.'")
     if scheme in _BUILT_IN or scheme in _registered:
-        raise ConfigurationError(f"the scheme {scheme!r} has a resolver already")
+        raise ConfigurationError(f"a resolver is already registered for the scheme {scheme!r}")
     _registered[scheme] = factory
 
 
@@ -162,4 +162,4 @@ def _endpoint(target: str, text: str, weight: float = 1.0) -> ResolvedEndpoint:
     try:
         return ResolvedEndpoint(addresses=(parse_target(text),), weight=weight)
     except ConfigurationError as error:
-        raise ConfigurationError(f"the target {target!r}: {error}") from None
+        raise ConfigurationError(f"invalid address in the target {target!r}: {error}") from None

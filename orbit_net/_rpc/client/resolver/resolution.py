@@ -37,7 +37,7 @@ class ResolvedEndpoint:
     def __post_init__(self) -> None:
         object.__setattr__(self, "addresses", tuple(self.addresses))
         if not self.addresses:
-            raise ConfigurationError("ResolvedEndpoint.addresses is empty; an endpoint needs one at least")
+            raise ConfigurationError("ResolvedEndpoint.addresses is empty; an endpoint needs at least one address")
         weight: Any = self.weight
         if isinstance(weight, bool) or not isinstance(weight, (int, float)) or not 0 < weight < math.inf:
             raise ConfigurationError(f"ResolvedEndpoint.weight is {weight!r}; it must be a number above 0")

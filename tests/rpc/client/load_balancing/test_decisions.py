@@ -359,7 +359,7 @@ def test_a_pick_costs_less_than_20_microseconds(count, random):
         (lambda: LeastRequest(choices=1), "choices is 1; it must be an integer of at least 2"),
         (lambda: RingHash(min_ring_size=5_000), "min_ring_size is 5000; it must be at most max_ring_size, 4096"),
         (lambda: RingHash(places=0), "places is 0; it must be an integer from 1 to 65536, or None"),
-        (lambda: RingHash(header="X-User"), "header is 'X-User'; it must be the key of metadata, in lower case"),
+        (lambda: RingHash(header="X-User"), "header is 'X-User'; it must be a metadata key in lower case"),
         (lambda: WeightedRoundRobin(update_period=0.01), "update_period is 0.01; it must be a number of at least 0.1"),
         (lambda: WeightedRoundRobin(expiry=-1), "expiry is -1; it must be"),
     ],

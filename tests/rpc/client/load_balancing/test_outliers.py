@@ -171,7 +171,7 @@ def test_hosts_come_and_go():
     [
         ({"interval": 0}, "interval is 0; it must be above 0 seconds"),
         ({"max_ejected_percent": 101}, "max_ejected_percent is 101; it must be an integer from 0 to 100"),
-        ({"child": OutlierDetection()}, "child is .* another policy"),
+        ({"child": OutlierDetection()}, "child is .* any other balancing policy"),
     ],
 )
 def test_bad_settings(options, text):
