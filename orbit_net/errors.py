@@ -132,27 +132,27 @@ class OrbitError(Exception):
 
     @staticmethod
     def network(message: str) -> NetworkError:
-        """Return a :class:`NetworkError`."""
+        """Create a :class:`NetworkError`, which reports a failure to reach a peer."""
         return NetworkError(message)
 
     @staticmethod
     def timeout(message: str) -> OrbitTimeout:
-        """Return an :class:`OrbitTimeout`."""
+        """Create an :class:`OrbitTimeout`, which reports that an operation timed out."""
         return OrbitTimeout(message)
 
     @staticmethod
     def cluster(message: str) -> ClusterError:
-        """Return a :class:`ClusterError`."""
+        """Create a :class:`ClusterError`, which reports a failed membership or actor directory operation."""
         return ClusterError(message)
 
     @staticmethod
     def internal(message: str) -> InternalError:
-        """Return an :class:`InternalError`."""
+        """Create an :class:`InternalError`, which reports a bug."""
         return InternalError(message)
 
     @staticmethod
     def configuration(message: str) -> ConfigurationError:
-        """Return a :class:`ConfigurationError`."""
+        """Create a :class:`ConfigurationError`, which reports an invalid setting or argument."""
         return ConfigurationError(message)
 
 
@@ -185,7 +185,7 @@ class OrbitTimeout(OrbitError, TimeoutError):
 
 
 class Overloaded(OrbitTimeout):
-    """An actor invocation timed out waiting for capacity, and did not run."""
+    """An actor invocation did not run, because the actor, its node or the connection to it had no capacity in time."""
 
 
 class ClusterError(OrbitError):
@@ -193,7 +193,7 @@ class ClusterError(OrbitError):
 
 
 class NodeNotFound(ClusterError):
-    """No node with this id is known."""
+    """A cluster node with the given ID is not registered, or has no known address."""
 
 
 class AddressableNotFound(ClusterError):
@@ -201,7 +201,7 @@ class AddressableNotFound(ClusterError):
 
 
 class LeaseExpired(ClusterError):
-    """The lease that an operation depended on has expired."""
+    """An operation failed because this node no longer holds its lease, the time-limited proof of cluster membership."""
 
 
 class InvocationFailed(OrbitError):
@@ -375,7 +375,10 @@ class ProposalDropped(RaftError):
 
 
 class OutcomeUnknown(RaftError):
-    """A Raft proposal was appended, but may or may not be committed. Query the state machine."""
+    """A Raft proposal was appended to the log, but it is unknown whether it will be committed.
+
+    Read the state machine to find out before proposing the command again.
+    """
 
 
 class TransactionError(OrbitError):

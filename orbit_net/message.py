@@ -140,7 +140,7 @@ def get_or_default(message: betterproto2.Message, name: str) -> Any:
 
 
 class Enum(betterproto2.Enum):
-    """Base class of generated protobuf open enums: a number without a name is a value too."""
+    """Base class of generated protobuf open enums, which also accept numbers that the ``.proto`` does not declare."""
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         return type(self), (int(self),)  # by number: some versions of Python use the name, which may be missing
@@ -160,7 +160,7 @@ class Enum(betterproto2.Enum):
 
 
 class ClosedEnum(Enum):
-    """Base class of generated protobuf closed enums: a number without a name is decoded as an unknown field."""
+    """Base class of generated protobuf closed enums: an undeclared number is decoded as an unknown field."""
 
     __proto_closed__ = True
 
@@ -168,8 +168,9 @@ class ClosedEnum(Enum):
 class Message(betterproto2.Message):
     """Base class of generated protobuf messages. Every conversion and copy uses the codec of orbit_net.
 
-    The class keyword ``name`` is the full name in the proto, under which the class is registered in ``pool``. A class
-    with ``extends`` instead declares extensions of the message with that full name, which gives them a JSON form.
+    A subclass passes the class keywords ``name``, its full protobuf name, and ``pool``, the message pool in which it is
+    registered. A subclass that passes ``extends`` instead declares protobuf extensions of the named message, so that
+    they can be converted to and from JSON.
     """
 
     if TYPE_CHECKING:  # betterproto2 evaluates the annotations of all bases in the module of the generated class
@@ -206,7 +207,11 @@ class Message(betterproto2.Message):
         return cast("Self", parse(cls, data))
 
     def load(self, stream: SupportsRead[bytes], size: int | None = None) -> Self:
-        """Merge ``size`` bytes of ``stream`` into this message: all by default, or ``betterproto2.SIZE_DELIMITED``."""
+        """Read an encoded message from ``stream`` and merge it into this one.
+
+        ``size`` is the number of bytes to read, or ``betterproto2.SIZE_DELIMITED`` if a length prefix comes first. By
+        default the stream is read to its end.
+        """
         if size == betterproto2.SIZE_DELIMITED:
             size, _ = betterproto2.load_varint(stream)
         data = bytearray()
@@ -285,7 +290,7 @@ class Message(betterproto2.Message):
         return f"{type(self).__name__}({', '.join(f'{name}={getattr(self, name)!r}' for name in names)})"
 
     def is_set(self, name: str) -> bool:
-        """Return whether the field ``name`` differs from its value in a new message."""
+        """Return whether the field ``name`` has a value other than the one in a newly created, empty message."""
         return _is_set(self, name)
 
 
@@ -315,7 +320,7 @@ class WrapperBase(WellKnownBase, Generic[_T]):
 
     @classmethod
     def from_wrapped(cls, wrapped: _T) -> Self:
-        """Return the message that holds ``wrapped``."""
+        """Return a protobuf wrapper message, such as ``Int32Value``, that holds the plain value ``wrapped``."""
         message = cls()
         message.value = wrapped
         return message
@@ -340,7 +345,7 @@ class TimestampBase(WellKnownBase):
         return message
 
     def to_wrapped(self) -> datetime:
-        """Return the datetime, in UTC."""
+        """Convert this protobuf Timestamp to a datetime in UTC."""
         return cast("datetime", _in_range(times.timestamp_value(self.seconds, self.nanos)))
 
     @classmethod
@@ -349,7 +354,7 @@ class TimestampBase(WellKnownBase):
         return cls.from_wrapped(dt)
 
     def to_datetime(self) -> datetime:
-        """Return the datetime, in UTC."""
+        """Convert this protobuf Timestamp to a datetime in UTC."""
         return self.to_wrapped()
 
     @staticmethod
@@ -373,7 +378,7 @@ class DurationBase(WellKnownBase):
         return message
 
     def to_wrapped(self) -> timedelta:
-        """Return the timedelta."""
+        """Convert this protobuf Duration to a timedelta."""
         return cast("timedelta", _in_range(times.duration_value(self.seconds, self.nanos)))
 
     @classmethod
@@ -382,7 +387,7 @@ class DurationBase(WellKnownBase):
         return cls.from_wrapped(delta)
 
     def to_timedelta(self) -> timedelta:
-        """Return the timedelta."""
+        """Convert this protobuf Duration to a timedelta."""
         return self.to_wrapped()
 
     @staticmethod

@@ -1,4 +1,4 @@
-"""Fork hooks: a child process inherits no signal handler, socket, lock or count of this package.
+"""Fork hooks that keep a child process from inheriting this package's signal handlers, sockets, locks and counters.
 
 ``multiprocessing``, process pools and prefork servers fork without ``exec``, so close-on-exec does not help. Whatever
 holds live state registers it here. Nothing in this module has an effect on platforms without ``fork``.

@@ -1,4 +1,4 @@
-"""The decorator that gives a public class the name of its public module."""
+"""A class decorator that sets ``__module__`` to the public import path, so that reprs and pickles show that path."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Deadline propagation from a handler to the calls it makes, and hooks around each step of a coroutine."""
+"""Propagates a server call's deadline to the calls that its handler makes.
+
+Also has a wrapper that runs callbacks whenever a coroutine resumes and suspends.
+"""
 
 from __future__ import annotations
 

@@ -51,10 +51,11 @@ _STANDARD: Final[tuple[type[Any], ...]] = (
 class StatusDetailsCodec(StatusDetailsCodecBase):
     """A grpclib-style ``status_details_codec`` for channels and servers, with details as a list of messages.
 
-    Servers use it by default. With it on a channel, ``error.details`` is the list; without, it is bytes and
-    :attr:`RpcError.rich_details <orbit_net.errors.RpcError.rich_details>` has the list. ``types`` are message classes
-    to decode in addition to the standard ones; any generated message can be encoded. Raises :class:`EncodeError` for a
-    class whose protobuf name is unknown.
+    It converts the ``grpc-status-details-bin`` trailer. Servers use it by default. If a channel uses it,
+    ``error.details`` is the list of messages; otherwise ``error.details`` is bytes and :attr:`RpcError.rich_details
+    <orbit_net.errors.RpcError.rich_details>` has the list. ``types`` are message classes to decode in addition to the
+    standard ones; any generated message can be encoded. Raises :class:`EncodeError` for a class whose protobuf name is
+    unknown.
     """
 
     def __init__(self, types: Iterable[type[Any]] = ()) -> None:
@@ -78,7 +79,7 @@ class StatusDetailsCodec(StatusDetailsCodecBase):
         return self._codec.encode(details, RichStatus)
 
     def decode(self, status: Status, message: str | None, data: bytes) -> list[Any]:
-        """Return the detail messages. Malformed data gives an empty list, so that the status is not lost.
+        """Decode a serialized ``google.rpc.Status`` and return its error detail messages; none if it is malformed.
 
         A message that is malformed or of an unknown type stays an :class:`AnyMessage`.
         """

@@ -37,11 +37,11 @@ class Call(Protocol):
 
     @property
     def metadata(self) -> Metadata:
-        """The metadata of the request; may be changed before ``next``."""
+        """The request metadata. An interceptor may change it before it calls ``next``."""
 
     @property
     def deadline(self) -> Deadline | None:
-        """The call's deadline, or None; may be set before ``next``."""
+        """The call's deadline, or None. An interceptor may set it before it calls ``next``."""
 
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None: ...
@@ -119,7 +119,7 @@ class Hooks:
         return message
 
     def ended(self, status: Status, text: str | None) -> None:
-        """Run the interceptors' ``on_end`` callbacks once, when the call ends. Non-fatal exceptions are only logged."""
+        """Run the interceptors' ``on_end`` callbacks once, when the call ends. Their errors are logged, not raised."""
         # The call may be closed by its block, a sender task or the garbage collector.
         if self._ended:
             return

@@ -26,7 +26,7 @@ _MAX_DRAIN: Final = 60.0
 def lifespan(*lives: Life, **named: Life) -> Callable[[Any], AbstractAsyncContextManager[Any]]:
     """Return a Starlette or FastAPI lifespan that opens the given channels or servers.
 
-    Those passed by keyword are in ``request.state``.
+    A channel or server passed as a keyword argument is available under that name in ``request.state``.
 
     Example::
 

@@ -26,11 +26,13 @@ __all__ = ["compile_protos", "generate_files"]
 def compile_protos(
     files: Iterable[str], proto_paths: Sequence[Path] = (), *, module: str = "services", on_path: bool = False
 ) -> dict[str, str]:
-    """Compile ``.proto`` files to Python source, by path: messages, and a stub ``module`` per package with services.
+    """Compile ``.proto`` files, and return the generated Python source by relative file path.
 
-    ``files`` are ``.proto`` files, folders of them and patterns; see :func:`~orbit_net.compiler.inputs.find_inputs`.
-    Name all files of a package at once: its messages become one Python package. ``on_path`` is for a folder that Python
-    imports from (``import greeter``); otherwise the folder has to be a package. Raises CompileError.
+    The output has the message classes and, for each protobuf package with services, a stub module named ``module``.
+    ``files`` are ``.proto`` files, directories or glob patterns. Pass all files of a protobuf package together, because
+    its messages become one Python package. Set ``on_path`` if the output directory will be on ``sys.path`` (``import
+    greeter``); otherwise it must itself be imported as a package. Raises :class:`CompileError` for a missing or invalid
+    file.
     """
     parameters = Parameters(module, messages=True, on_path=on_path)
     inputs = find_inputs(files, proto_paths)

@@ -1,8 +1,8 @@
 """Allocates collision-free names and imports within a Python module that is generated from ``.proto`` files.
 
-A name is given once, in this order: the classes that the module defines and their methods (an annotation inside a class
-looks there first), the messages, what we import for ourselves. So stubs and messages keep the names that their users
-know, and a message called ``Status`` or an rpc called ``float`` does no harm.
+Names are assigned in order of priority: first the module's classes and their methods (which shadow other names in
+annotations), then the messages, then the generated code's own imports. So stubs and messages keep their expected names,
+and a message called ``Status`` or an RPC called ``float`` causes no conflict.
 """
 
 from __future__ import annotations

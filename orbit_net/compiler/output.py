@@ -24,7 +24,7 @@ _POOL = "message_pool.py"
 
 
 def changed_files(files: Mapping[str, str], directory: Path, *, prune: bool = False) -> list[str]:
-    """Return the sorted names of the files that :func:`write` would create, change or remove.
+    """Return the sorted names of the generated files that :func:`write` would create, change or remove.
 
     Raises CompileError if a name leads outside ``directory``, directly or through a symbolic link, or if a hand-written
     file would be overwritten. Raises NotADirectoryError if a file is in the way of a directory.
@@ -56,9 +56,10 @@ def stale_files(files: Mapping[str, str], directory: Path) -> list[str]:
 
 
 def files_losing_messages(files: Mapping[str, str], directory: Path) -> dict[str, list[str]]:
-    """Return each file that :func:`write` would regenerate without some of its messages, with the protos concerned.
+    """Find the generated modules in ``directory`` that would lose message classes if ``files`` were written there.
 
-    Those protos were deleted, or not passed to this run. Google's imported protos are not counted.
+    Return each module's name with the ``.proto`` files that it was generated from but that are now missing, because
+    they were deleted or not passed to this compiler run. Google's own protos are ignored.
     """
     kept = {name: sources_of(text) for name, text in files.items()}
     found = {name: sources_of(_text(directory / name) or "") for name in files}

@@ -1,8 +1,8 @@
 """The protoc plugin ``protoc-gen-orbit_net``, which generates stubs, service bases and optionally messages.
 
 Run by protoc as ``--orbit_net_out=DIR --orbit_net_opt=messages``, or by buf, it writes what ``orbit-net gen`` writes.
-Without ``messages`` it stands beside betterproto2's plugin and takes the same DIR: each package that has services gets
-a module beside its messages, and one more with their descriptors.
+Without the option ``messages``, run betterproto2's plugin with the same DIR to generate the messages. This plugin then
+adds a stub module and a descriptor module to each package that has services.
 """
 
 from __future__ import annotations

@@ -25,8 +25,9 @@ _NEVER: Final = float("inf")
 class Handlers:
     """A server interceptor that gives handlers grpclib's cancellation and error semantics.
 
-    On asyncio, an ended call cancels its handler once, so awaits in ``finally`` run, for at most ``cleanup`` seconds.
-    On trio they need a shielded scope. An RpcError that escapes a handler becomes the call's status.
+    On asyncio, a handler whose call has ended is cancelled only once, so its ``finally`` blocks can still await, for at
+    most ``cleanup`` seconds. On trio such awaits need a shielded cancel scope. An RpcError that escapes a handler
+    becomes the call's status.
     """
 
     def __init__(self, cleanup: float) -> None:

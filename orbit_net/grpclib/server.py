@@ -66,7 +66,10 @@ class Server(grpclib.server.Server):
 
     @classmethod
     def over(cls, opened: server.Server, running: Handlers) -> Self:
-        """Wrap the open orbit_net server ``opened``; ``running`` is the interceptor that tracks its handlers."""
+        """Return a grpclib-style wrapper of ``opened``, an open :class:`orbit_net.server.Server`.
+
+        ``running`` is the server's interceptor that tracks running handlers, so that closing can cancel them.
+        """
         made = cls.__new__(cls)
         made._take(opened, running)  # noqa: SLF001 - of this class
         made._server = BoundSockets()  # noqa: SLF001

@@ -20,7 +20,7 @@ __all__ = ["BoundSockets", "address_of", "bound"]
 
 
 class BoundSockets:
-    """A server's listening ``sockets``, where tests written for grpclib look up the port."""
+    """Holds a server's listening ``sockets``, like ``asyncio.Server``, so that code for grpclib can read the port."""
 
     def __init__(self, sockets: Sequence[socket.socket] = ()) -> None:
         self.sockets = tuple(sockets)
@@ -46,7 +46,7 @@ async def bound(
 ) -> list[socket.socket]:
     """Return a listening socket for each address of ``host``; None or an empty string means all interfaces.
 
-    Raises :class:`OSError`, as the system does; nothing is open then.
+    Raises :class:`OSError` if an address cannot be bound, after closing the sockets already opened.
     """
     found = await anyio.getaddrinfo(host or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags)
     reuse_address = os.name == "posix" and sys.platform != "cygwin" if reuse_address is None else reuse_address

@@ -22,7 +22,7 @@ __all__ = ["ChannelFor"]
 class ChannelFor(testing.ChannelFor):
     """An async context manager that yields a grpclib-style channel to an in-memory server of ``services``.
 
-    ``_server`` is that server, for those who listen to its events.
+    The attribute ``_server`` is the server, for use with ``grpclib.events.listen``.
     """
 
     def __init__(

@@ -15,7 +15,7 @@ __all__ = ["GivenContext"]
 class GivenContext(Credentials):
     """TLS credentials from a user's :class:`ssl.SSLContext`; ``server_name`` overrides the host name to verify.
 
-    It need not offer ALPN, which grpclib does not ask for, and is not changed: others may use it too.
+    As in grpclib, the context need not offer ALPN. It is never modified, so it can be shared with other code.
     """
 
     needs_alpn: ClassVar[bool] = False

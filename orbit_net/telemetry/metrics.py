@@ -48,9 +48,10 @@ INSTRUMENTS: Final[tuple[Instrument, ...]] = (*call_metrics.INSTRUMENTS, *_RARE)
 class Metrics:
     """Collects this process's metrics while it is open, for :mod:`orbit_net.telemetry.prometheus` and other exporters.
 
-    Cardinality is bounded: unregistered methods are labelled ``other``, as are pairs of method and target beyond
-    ``max_series``. ``targets`` filters which targets get their own label (default: all); use it in a client that dials
-    many addresses. ``methods`` admits unregistered methods. Both filters follow gRFC A66.
+    Label cardinality is bounded. A gRPC method is labelled ``other`` if the server does not implement it, or if a
+    client has already called 1,024 other methods. So are pairs of method and target beyond ``max_series``. ``targets``
+    filters which targets get their own label (default: all); use it in a client that dials many addresses. ``methods``
+    selects methods that keep their name instead of ``other``. Both filters follow gRFC A66.
 
     Open it before the components that it measures: a Raft node reports its role only when that changes.
 
@@ -108,8 +109,9 @@ class Metrics:
         return self
 
     def close(self) -> None:
-        """Stop collecting, except for calls in flight. Counters and histograms keep their values; gauges are
-        dropped.
+        """Stop collecting metrics, except for calls in flight.
+
+        Counters and histograms keep their values; gauges are dropped.
         """
         while self._observations:
             self._observations.pop().close()

@@ -1,8 +1,8 @@
 """Reads and writes trace context in gRPC headers, with fast paths for the W3C format.
 
-The headers are those of an OpenTelemetry propagator: by default ``traceparent``, ``tracestate`` and ``baggage``. A
-propagator costs a third of a call, so an unsampled ``traceparent`` is recognised and forwarded without it, and a plain
-span's header is written directly.
+The headers are those of an OpenTelemetry propagator: by default ``traceparent``, ``tracestate`` and ``baggage``.
+Running a propagator adds about a third to a call's CPU time, so it is bypassed in the common cases: forwarding an
+unsampled ``traceparent``, and writing the header of a plain span.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class Fault:
     async def strike(self, stream: ByteStream) -> None:
         """Inject the fault into the underlying stream. An exception propagates from the read or write in progress.
 
-        After :class:`anyio.EndOfStream` that direction stays closed; otherwise the remaining bytes follow.
+        If it raises :class:`anyio.EndOfStream`, that direction stays closed. If it returns, the transfer continues.
         """
         raise NotImplementedError
 

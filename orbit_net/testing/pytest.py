@@ -1,12 +1,12 @@
 """Fixtures for pytest, in whichever event loop runs the test (docs/grpc/testing.md).
 
-They are there without an import, for async tests of anyio's plugin, pytest-asyncio and pytest-trio::
+They need no import, and work in async tests under anyio's plugin, pytest-asyncio and pytest-trio::
 
     async def test_greeting(channel_for):
         stub = GreeterStub(await channel_for([Greeter()]))
         assert (await stub.say(Hello(name="Ada"))).text == "Hello, Ada"
 
-pytest loads this module in every run, used or not: it imports nothing that costs time.
+pytest loads this plugin in every run, so it defers all slow imports.
 """
 
 from __future__ import annotations

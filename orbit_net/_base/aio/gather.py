@@ -1,4 +1,4 @@
-"""Running several coroutines concurrently, with the first error raised as itself."""
+"""Runs several coroutines concurrently, and raises the first error directly instead of in an exception group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A reschedulable timer, and a periodic one built on it."""
+"""Event loop timers: one that can be rescheduled, and a periodic one built on it."""
 
 from __future__ import annotations
 

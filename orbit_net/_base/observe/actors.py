@@ -1,4 +1,4 @@
-"""Observer events of actors."""
+"""The events that :mod:`orbit_net.observe` delivers about actors: activation, deactivation and invocations."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ class ActorDeactivated(Occurrence):
 class InvocationStarted(Occurrence):
     """An actor invocation started. Emitted in the caller's task, and on the server when the method starts.
 
-    ``invocation`` is a process-wide ID that the matching :class:`InvocationEnded` repeats; each side has its own. ASCII
-    pairs that a client's observer appends to ``fields``, such as ``("traceparent", "00-…")``, are propagated to the
-    server: at most 16, of 4,096 characters in total.
+    ``invocation`` is a process-wide ID that the matching :class:`InvocationEnded` repeats; each side has its own. To
+    propagate trace context to the server, a client's observer appends ASCII key-value pairs such as ``("traceparent",
+    "00-…")`` to ``fields``: at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("actors",)
@@ -60,7 +60,8 @@ class InvocationStarted(Occurrence):
 class InvocationEnded(Occurrence):
     """An actor invocation finished. Emitted once for each :class:`InvocationStarted`.
 
-    ``outcome`` is ``value``, ``failure`` if the method raised, or the name of the exception that the caller gets.
+    ``outcome`` is ``value`` if the method returned, ``failure`` if the method raised, or the name of the exception that
+    the caller gets.
     """
 
     topics: ClassVar = ("actors",)
@@ -103,7 +104,8 @@ class InvocationRetried(Occurrence):
 class InvocationRerouted(Occurrence):
     """A node forwarded an actor invocation to the node ``target``, which hosts the actor.
 
-    ``fields`` are those of the client's :class:`InvocationStarted`.
+    ``fields`` is the trace context: the key-value pairs that observers added to the client's
+    :class:`InvocationStarted`.
     """
 
     topics: ClassVar = ("actors",)

@@ -1,4 +1,4 @@
-"""Observer events of gRPC calls."""
+"""The events that :mod:`orbit_net.observe` delivers about gRPC calls, their attempts and their messages."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ call_numbers: Final = count(1)
 @set_module("orbit_net.observe")
 @event
 class CallStarted(Occurrence):
-    """A call started. Emitted in the caller's task on a client, and in the handler's task on a server.
+    """A gRPC call started. Emitted in the caller's task on a client, and in the handler's task on a server.
 
-    ``call`` is a process-wide ID that all its events repeat. On a client, ``target`` is the channel's. On a server,
-    ``fields`` are the request's headers as pairs of bytes, and the handler sees context variables that the observer
-    sets. ``registered`` means that the method name is safe as a metric label: on a server the method exists, and on a
-    client it is among the first 1,024 that the process has called.
+    ``call`` is a process-wide ID that all its events repeat. On a client, ``target`` is the channel's target. On a
+    server, ``fields`` are the request's headers as pairs of bytes, and the handler sees context variables that the
+    observer sets. ``registered`` means that the method name is safe as a metric label: on a server the method exists,
+    and on a client it is among the first 1,024 that the process has called.
     """
 
     topics: ClassVar = ("calls",)
@@ -62,7 +62,7 @@ class AttemptStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class PickDelayed(Occurrence):
-    """A client call is queued for its first stream, because no connection is ready or has a free stream."""
+    """A client call has to wait before it is sent, because no connection is ready or has a free HTTP/2 stream."""
 
     topics: ClassVar = ("calls",)
     call: int
@@ -135,7 +135,7 @@ class CallEnded(Occurrence):
 
     On a client, ``seconds`` runs until the caller got the status, ``peer`` is that of the last attempt (None if
     ``attempts`` is 0), and byte counts are summed over all attempts. ``message`` is the status message, and
-    ``registered`` is as in :class:`CallStarted`.
+    ``registered`` means that the method name is safe to use as a metric label (see :class:`CallStarted`).
     """
 
     topics: ClassVar = ("calls",)

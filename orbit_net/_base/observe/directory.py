@@ -38,8 +38,8 @@ class OwnerChanged(Occurrence):
 class SearchStarted(Occurrence):
     """A node started to look up which node owns an actor, in a new task. Also named ``LookupStarted``.
 
-    ``search`` is a process-wide ID that the matching :class:`SearchEnded` repeats. ``fields`` are those of the client's
-    :class:`InvocationStarted` for the first waiting invocation.
+    ``search`` is a process-wide ID that the matching :class:`SearchEnded` repeats. ``fields`` is the trace context
+    (key-value pairs) from the :class:`InvocationStarted` of the first invocation that waits for this lookup.
     """
 
     topics: ClassVar = ("directory",)

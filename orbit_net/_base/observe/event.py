@@ -1,4 +1,4 @@
-"""The base class and the decorator of observer events."""
+"""The base class of the events that :mod:`orbit_net.observe` delivers, and their dataclass decorator."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ Kind = TypeVar("Kind")
 class Occurrence:
     """The base class of observer events, also named ``Event``. Events are dataclasses; do not modify them.
 
-    Times are in seconds and sizes in bytes. ``topics`` are the topics that subscribing to the class enables.
+    Times are in seconds and sizes in bytes. ``topics`` names the groups of related events that the library starts to
+    emit once this class has a subscriber.
     """
 
     __slots__ = ()

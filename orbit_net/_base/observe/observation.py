@@ -29,14 +29,14 @@ _changing: Final = fork_safe_lock()
 
 @set_module("orbit_net.observe")
 class Observer(Protocol):
-    """A function that receives events.
+    """A callback that :func:`observe` calls with events about gRPC calls, connections, actors or Raft.
 
     It is called synchronously where the event occurs, and must not block. Its exceptions are logged, at most once a
     minute, and do not affect the observed operation.
     """
 
     def __call__(self, event: Any, /) -> object:
-        """Handle ``event``."""
+        """Receive one event, such as the end of a gRPC call. Must not block."""
 
 
 def observe(observer: Observer, *kinds: type[Occurrence]) -> Observation:
@@ -110,11 +110,14 @@ class Observation:
         return frozenset(topic for kind in self.kinds for topic in kind.topics)
 
     def failed(self, event: Occurrence, error: BaseException) -> None:
-        """Log the observer's exception, rate-limited. Fatal exceptions propagate."""
+        """Log an exception that the observer raised while handling ``event``, at most once a minute.
+
+        KeyboardInterrupt and SystemExit are re-raised.
+        """
         log_failure(self._failing, self.observer, type(event).__name__, error)
 
     def close(self) -> None:
-        """Unsubscribe immediately, also from the end events of operations in progress. Idempotent."""
+        """Unsubscribe the observer. It gets no further events, not even for calls in progress. Idempotent."""
         self.closed = True
         self.observer = _ignore  # open connections still reference this subscription
         with _changing:

@@ -1,4 +1,4 @@
-"""Observer events of Raft."""
+"""The events that :mod:`orbit_net.observe` delivers about Raft: role changes, proposals, commits and snapshots."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ class ApplyLag(Occurrence):
 class ProposalStarted(Occurrence):
     """A command was proposed on a Raft node. Emitted in the proposer's task.
 
-    ``proposal`` is a process-wide ID that the matching :class:`ProposalEnded` repeats. ASCII pairs appended to
-    ``fields``, such as ``("traceparent", "00-…")``, appear in the command's :class:`EntryPhase` events on every node:
-    at most 16, of 4,096 characters in total.
+    ``proposal`` is a process-wide ID that the matching :class:`ProposalEnded` repeats. To propagate trace context, an
+    observer appends ASCII key-value pairs such as ``("traceparent", "00-…")`` to ``fields``. They appear in the
+    command's :class:`EntryPhase` events on every node: at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("raft",)
@@ -65,11 +65,15 @@ class ProposalStarted(Occurrence):
 @set_module("orbit_net.observe")
 @event
 class EntryPhase(Occurrence):
-    """A Raft log entry completed a processing phase on a node. Emitted only for commands with ``fields``.
+    """A traced Raft log entry was appended, synced to disk, committed or applied on a node.
+
+    An entry is traced if an observer added key-value pairs (trace context) to the ``fields`` of its
+    :class:`ProposalStarted`; this event repeats them. Entries from a snapshot, or read from disk after a restart, are
+    not traced.
 
     ``seconds`` depends on ``phase``: ``append`` (leader only) is from the proposal to the log; ``fsync`` from the
     append to durable storage; ``commit`` from the append to the commit on this node; ``apply`` from the commit to the
-    state machine. Entries from a snapshot, or read from disk after a restart, have no fields.
+    state machine.
     """
 
     topics: ClassVar = ("raft",)

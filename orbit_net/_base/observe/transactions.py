@@ -1,4 +1,4 @@
-"""Observer events of transactions."""
+"""The event that :mod:`orbit_net.observe` delivers for each phase of a two-phase commit."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ class TransactionPhase(Occurrence):
     after a restart. ``outcome`` is ``yes`` or ``no`` for a vote, else the state, such as ``committed``.
     ``participants`` are the actors concerned, and ``seconds`` is the transaction's age by its nodes' clocks.
 
-    ASCII pairs appended to the ``fields`` of ``begin``, such as ``("traceparent", "00-…")``, appear in all later events
-    of the transaction, on every node and across restarts: at most 16, of 4,096 characters in total.
+    To propagate trace context, an observer appends ASCII key-value pairs such as ``("traceparent", "00-…")`` to the
+    ``fields`` of the ``begin`` event. They appear in all later events of the transaction, on every node and across
+    restarts: at most 16, of 4,096 characters in total.
     """
 
     topics: ClassVar = ("transactions",)

@@ -36,10 +36,10 @@ class CallMaker:
 
 
 def install() -> None:
-    """Patch whichever betterproto packages have been imported.
+    """Patch the stub base classes of betterproto and betterproto2 so that streaming calls work on asyncio and trio.
 
-    Idempotent and cheap. Every channel calls it when it is created and opened; call it yourself only if the stubs are
-    imported after that.
+    Only packages that are already imported are patched. Idempotent and cheap. Every channel calls it when it is created
+    and opened; call it yourself only if the stubs are imported after that.
     """
     for name in _MODULES:
         module = sys.modules.get(name)

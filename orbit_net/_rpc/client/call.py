@@ -65,8 +65,9 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     """One RPC: an async context manager that sends request messages and receives response messages.
 
     Created by :meth:`Channel.request <orbit_net.client.Channel.request>` or a generated stub. Once the call has failed,
-    every operation raises :class:`~orbit_net.errors.RpcError`. Exiting the block normally waits for the status if the
-    response is due, and raises unless it is OK. Exiting early or with an exception cancels the call (RST_STREAM).
+    every operation raises :class:`~orbit_net.errors.RpcError`. A normal exit from the block waits for the final status,
+    and raises unless it is OK. Exiting with an exception, before the request has ended, or in the middle of a
+    server-streaming response cancels the call (RST_STREAM).
 
     One task may receive while others send. Cancelling an operation leaves the call usable, except while the channel's
     interceptors are running: that ends the call.
@@ -121,7 +122,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     @property
     def hedging(self) -> HedgingStats | None:
-        """The hedging counters of this call; None if it is not hedged."""
+        """Counts of this call's extra (hedged) attempts; None if the call has no hedging policy."""
         return self._call.hedging
 
     @property
@@ -154,12 +155,15 @@ class ClientStream(Hooked, Generic[Request, Reply]):
 
     @property
     def status_message(self) -> str | None:
-        """The message of the final status, also of OK; None if there is none yet."""
+        """The text sent with the call's final status (``grpc-message``), even with OK; None if there is none yet."""
         return self._ending()[1] if self._call.ended else None
 
     @property
     def raw_initial_metadata(self) -> RawMetadata | None:
-        """The response headers with their ``grpc-`` keys; None until they arrive, empty if there are only trailers."""
+        """The response headers, including the reserved ``grpc-`` keys that :attr:`initial_metadata` omits.
+
+        None until they arrive, and empty for a trailers-only response.
+        """
         stream = self._call.stream
         if stream is None or (stream.headers is None and stream.trailers is None):
             return None
@@ -184,7 +188,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         return stream is not None and bool(stream.inbox)
 
     def retype(self, message_type: type[Any]) -> bool:
-        """Switch the call to a wire-compatible message class. Return False if hooks, listeners or a codec prevent it.
+        """Use ``message_type``, which must have the same protobuf encoding, for this call's messages.
+
+        Return False and change nothing if an interceptor, a grpclib event listener or a custom codec sees the messages
+        and so may rely on their class.
 
         :meta private:
         """
@@ -290,10 +297,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             await stream.room()
 
     def send_nowait(self, message: Request) -> bool:
-        """Start the call with its only request message without ``await``, if that needs no waiting.
+        """Send the headers and the only request message of a call synchronously, if that is possible without waiting.
 
-        Return False if the call has to wait for a connection, interceptors or hedging: then pass the message to
-        :meth:`send_message`. Raises the same errors as that.
+        Return False, having sent nothing, if the call has to wait for a connection or uses interceptors or hedging;
+        await :meth:`send_message` instead. Raises the same errors as :meth:`send_message`.
         """
         call, context = self._call, self._context
         if self._requested or context.chain or self._hooks or self._listeners or call.hedging is not None:
@@ -452,7 +459,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
                 return
 
     def watch(self, waiter: Waiter | None) -> None:
-        """Notify ``waiter`` of each arrival or failure on the current attempt. Stop with None before receiving.
+        """Call ``waiter.set()`` whenever response headers, a message, the status or a failure arrives for this call.
+
+        This lets a caller wait for the response without a receiving task. It covers only the current retry attempt.
+        Pass None to unregister the waiter before calling :meth:`recv_message`.
 
         :meta private:
         """

@@ -31,11 +31,12 @@ class CallStats:
     """Counters of started, succeeded and failed calls.
 
     A call counts once, however many attempts it has and even if it never reached a server. A call that a circuit
-    breaker rejects is not counted. Calls that their caller cancelled count as ``failed`` and as ``left``, but not as
-    ``errors``.
+    breaker rejects is not counted. ``left`` counts the calls that their caller cancelled; they are included in
+    ``failed``, but not in ``errors``.
 
-    ``started_at`` is the start of the latest call, in seconds since the epoch. ``last_used`` is on the clock of the
-    counters' owner. ``latency`` is a moving average in seconds, 0 before the first sample.
+    ``started_at`` is the start of the latest call, in seconds since the epoch. ``last_used`` is the time of the latest
+    activity, on the clock of the pool or channel that keeps the counters. ``latency`` is a moving average in seconds, 0
+    before the first sample.
     """
 
     __slots__ = ("_sampled", "failed", "last_used", "latency", "left", "started", "started_at", "succeeded")
@@ -75,7 +76,10 @@ class CallStats:
             self._sampled = True
 
     def watch(self, watcher: Watcher | None) -> Watcher:
-        """Return a callback object that counts one call in these statistics and forwards its events to ``watcher``."""
+        """Return a listener that updates these counters when one call starts and ends.
+
+        It also forwards both notifications to ``watcher``, another such listener, if one is given.
+        """
         # A pool's watcher already updates these counters.
         return _Counted(self, watcher) if watcher is None or getattr(watcher, "tally", None) is not self else watcher
 

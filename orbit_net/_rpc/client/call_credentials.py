@@ -46,7 +46,7 @@ def provider_failure(error: Exception, provider: str) -> RpcError:
 @set_module("orbit_net.client")
 @dataclass(frozen=True, slots=True)
 class AuthContext:
-    """The call for which a provider of :class:`CallCredentials` is invoked.
+    """Describes an outgoing call to the provider function of :class:`CallCredentials`, which returns its metadata.
 
     Attributes:
         method: The method path, ``/package.Service/Method``.
@@ -59,7 +59,9 @@ class AuthContext:
 
 @set_module("orbit_net.client")
 class CallCredentials:
-    """Adds a provider's metadata to each call. Pass it as a call's ``credentials`` or among a channel's interceptors.
+    """Per-call credentials: adds the metadata from a ``provider`` function, such as a token, to each call.
+
+    Pass it as a call's ``credentials`` or among a channel's interceptors.
 
     The provider runs once per call, within the call's deadline, and should cache its tokens. If it raises an
     :class:`~orbit_net.errors.RpcError`, the call fails with that; any other exception gives UNAUTHENTICATED.
@@ -83,7 +85,7 @@ class CallCredentials:
         self._allow_plaintext = allow_plaintext
 
     async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
-        """Add the provider's metadata to ``call`` and proceed."""
+        """Add the authentication metadata from the provider function to ``call``, then run the next interceptor."""
         if not (call.secure or self._allow_plaintext):
             raise RpcError(Status.UNAUTHENTICATED, "call credentials require TLS, and the channel is plaintext")
         service = call.method.rpartition("/")[0]

@@ -352,7 +352,9 @@ class Channel(compat.CallMaker, Openable):
         return self
 
     def attach(self, tasks: Tasks) -> None:
-        """Open the channel in an owner's task group. The owner must call :meth:`run` and :meth:`close`.
+        """Open the channel and run its connections in the given task group, as an alternative to ``async with``.
+
+        The caller must also run :meth:`run` in a task, and call :meth:`close` at the end.
 
         :meta private:
         """
@@ -467,7 +469,7 @@ class Channel(compat.CallMaker, Openable):
 
     @property
     def hedging(self) -> HedgingStats:
-        """The hedging counters, summed over all calls of the channel."""
+        """Counts of extra (hedged) attempts, summed over all calls of the channel."""
         return self.retries.hedging
 
     @property

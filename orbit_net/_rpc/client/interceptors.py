@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 class OutgoingCall:
     """A call as client interceptors see it. They may change it until the last one calls ``next``.
 
-    Changes after ``await next(call)`` have no effect, except that hooks can still be added.
+    Changes after ``await next(call)`` have no effect, except that ``on_send``, ``on_receive`` and ``on_end`` callbacks
+    can still be added.
     """
 
     __slots__ = ("_call", "_metadata", "_stream", "opened", "scope")
@@ -92,12 +93,12 @@ class OutgoingCall:
 
     @property
     def hedging(self) -> HedgingStats | None:
-        """The hedging counters of this call, for use in hooks; None if it is not hedged."""
+        """Counts of this call's extra (hedged) attempts; None if the call has no hedging policy."""
         return self._stream.hedging
 
     @property
     def trailing_metadata(self) -> Metadata | None:
-        """The metadata of the trailers, for use in hooks; None until they arrive."""
+        """The metadata of the response trailers, for example for an :meth:`on_end` callback; None until they arrive."""
         return self._stream.trailing_metadata
 
     def on_send(self, hook: MessageHook) -> None:
@@ -118,7 +119,7 @@ class OutgoingCall:
     async def send(self) -> None:
         """Send the request headers: the interceptor chain's last step.
 
-        Raises :class:`LocalProtocolError` if repeated.
+        Raises :class:`LocalProtocolError` if they were already sent.
         """
         if self.opened:
             raise LocalProtocolError(

@@ -125,11 +125,11 @@ class ChannelSettings:
         )
 
     def upkeep(self, *, slower: int = 1) -> UpkeepSettings:
-        """Return the timer settings of a connection, with the keepalive interval multiplied by ``slower``.
+        """Return a connection's keepalive and idle timeout settings, with the ping interval multiplied by ``slower``.
 
-        ``slower`` exceeds 1 after a server's ``too_many_pings``. Pings without calls then stop too, since most servers
-        allow only one in two hours. There are no handshake or stall timeouts: ``connect_timeout`` and call deadlines
-        cover those.
+        The channel raises ``slower`` above 1 after a server sends GOAWAY with ``too_many_pings``. It then also stops
+        pinging connections without calls, since most servers allow only one such ping in two hours. The result has no
+        timeouts for the handshake or for blocked streams, because ``connect_timeout`` and call deadlines cover those.
         """
         keepalive = self.keepalive
         if slower > 1:

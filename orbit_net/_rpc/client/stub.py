@@ -64,17 +64,17 @@ class CallInfo:
 
     @property
     def status_message(self) -> str | None:
-        """The message of the final status, also of OK; None if there is none yet."""
+        """The text sent with the call's final status (``grpc-message``), even with OK; None if there is none yet."""
         return self._call.status_message
 
     @property
     def raw_initial_metadata(self) -> RawMetadata | None:
-        """The response headers with their ``grpc-`` keys; None until they arrive."""
+        """The response headers, including the reserved ``grpc-`` keys; None until they arrive."""
         return self._call.raw_initial_metadata
 
     @property
     def raw_trailing_metadata(self) -> RawMetadata | None:
-        """The trailers with their ``grpc-`` keys; None until they arrive."""
+        """The response trailers, including the reserved ``grpc-`` keys; None until they arrive."""
         return self._call.raw_trailing_metadata
 
     @property
@@ -338,7 +338,7 @@ class Stub:
         return type(self)(self.channel, **self._options | options)  # type: ignore[arg-type]
 
     def having(self, **options: Unpack[CallOptions]) -> Self:
-        """Alias of :meth:`with_options`."""
+        """Return a copy of the stub with different default call options. An alias of :meth:`with_options`."""
         return Stub.with_options(self, **options)
 
     def _call(

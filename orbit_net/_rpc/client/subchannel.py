@@ -201,7 +201,7 @@ class Subchannel:
 
     @property
     def subchannels(self) -> tuple[Subchannel, ...]:
-        """A tuple of just this subchannel, matching the balancer's interface."""
+        """A tuple of only this subchannel, so that it can be used in place of a load balancer that has several."""
         return (self,)
 
     @property
@@ -211,7 +211,11 @@ class Subchannel:
     # --- calls -----------------------------------------------------------------------------------
 
     def submit(self, call: PendingCall) -> None:
-        """Give ``call`` a stream now or when one is free, or refuse it."""
+        """Start ``call`` on the connection, or queue it until a connection has a free HTTP/2 stream.
+
+        The call fails instead if the subchannel is shut down, or if it is in TRANSIENT_FAILURE and the call is not
+        wait-for-ready.
+        """
         current = self._current
         # Do not overtake queued calls.
         if current is not None and not self._queue and current.can_open:
@@ -229,7 +233,7 @@ class Subchannel:
                 self._connect()
 
     def withdraw(self, call: PendingCall) -> None:
-        """Remove ``call`` from the queue, if it is there."""
+        """Remove ``call`` from the queue of calls that wait for an HTTP/2 stream, if it is there."""
         self._queue.pop(call, None)
 
     def _serve_queue(self) -> None:
@@ -252,9 +256,9 @@ class Subchannel:
             self._connect()
 
     def demand(self) -> bool:
-        """Shorten the reconnect backoff as far as ``BackoffPolicy.on_demand`` allows.
+        """Shorten the reconnect backoff because a new call needs a connection; return whether the backoff has ended.
 
-        Return whether it has now ended.
+        ``BackoffPolicy.on_demand`` sets how much of the delay must still elapse.
         """
         return self._settings.backoff.on_demand is not None and self._shorten_backoff(self._backoff_earliest)
 

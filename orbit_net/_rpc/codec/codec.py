@@ -79,11 +79,11 @@ class Codec:
     forwarded, and raises :class:`DecodeError` when it is used.
 
     ``max_elements`` bounds the CPU time of decoding one message, which depends on elements rather than bytes: 4 MiB can
-    hold 2 million empty messages, which take 5 seconds. These count as one element each: a field at any depth, also in
-    an unknown group; every sixteen declared fields of a decoded message; a packed enum value; four packed varints, if
-    any in the field is longer than a byte. Other packed numbers, strings and bytes are copied in bulk and cost nothing
-    extra. At the default of 100,000, the worst 4 MiB input that was measured takes 170 ms. Messages of up to 32 KiB are
-    not counted.
+    hold 2 million empty messages, which take 5 seconds. Each field that is read counts as one element, at any depth and
+    also inside an unknown group. So does each packed enum value, and each run of four packed varints if any in the
+    field is longer than a byte. Creating a message costs one element per sixteen fields that its class declares. Other
+    packed numbers, strings and bytes are copied in bulk and cost nothing extra. At the default of 100,000, the worst 4
+    MiB input that was measured takes 170 ms. Messages of up to 32 KiB are not counted.
 
     A channel or server without an explicit codec allows 100,000 elements per 4 MiB of its ``max_receive_message``, and
     never fewer. A message with more fails its call with RESOURCE_EXHAUSTED.
@@ -103,7 +103,7 @@ class Codec:
 
     @property
     def is_usual(self) -> bool:
-        """Whether this codec has the default settings, so that any other default instance is equivalent."""
+        """Whether this codec has the default settings, and so behaves like a plain ``Codec()``."""
         return type(self) is Codec and self.max_elements == self._usual_elements
 
     def encode(self, message: Any, message_type: Any) -> bytes:

@@ -94,7 +94,7 @@ class Pieces(list[bytes]):
 
 
 def write(value: int) -> bytes:
-    """Return ``value`` (0 <= value < 2**64) as a varint of the least length."""
+    """Encode ``value`` (0 <= value < 2**64) as the shortest protobuf varint."""
     if value < 128:
         return BYTES[value]
     if value < 16_384:

@@ -56,7 +56,7 @@ _SEND_BUDGET: Final = 262_144
 class Connection:
     """One end of an HTTP/2 connection, created with its preface and SETTINGS already queued.
 
-    ``strikes`` enforces the keepalive ping policy on a server.
+    On a server, ``strikes`` counts the client's too frequent keepalive pings, to enforce the limit of gRFC A8.
     """
 
     def __init__(
@@ -151,7 +151,10 @@ class Connection:
     # --- sending ---
 
     def open_stream(self, template: HeaderTemplate, extra: Sequence[Field] = (), early: Sequence[Field] = ()) -> int:
-        """Send the headers of a new request and return the id of its stream; ``early`` follows the pseudo headers."""
+        """Queue the headers of a new request and return its stream ID.
+
+        The header fields in ``early`` are sent directly after the pseudo-headers.
+        """
         state = self.state
         if not state.can_open:
             raise LocalProtocolError("cannot open a stream: the HTTP/2 connection accepts no new streams now")
@@ -301,7 +304,7 @@ class Connection:
 
     @property
     def open_streams(self) -> int:
-        """How many streams are not closed."""
+        """The number of HTTP/2 streams on this connection that are not closed."""
         return self.state.open_streams
 
     @property

@@ -61,9 +61,9 @@ class ServerKeepaliveSettings:
         time: Silence after which a PING is sent, or None for never.
         timeout: The connection is closed if nothing arrives within this time after the PING.
         min_ping_interval: The shortest allowed interval between a client's pings. Sending headers or data resets the
-            strike count. None means 5 minutes, or 20 s on a server with an Orbit service.
+            count of violations. None means 5 minutes, or 20 s if the server hosts Orbit's cluster services.
         permit_without_calls: Allow that rate without open calls too, instead of one ping in two hours. None means
-            False, or True on a server with an Orbit service.
+            False, or True if the server hosts Orbit's cluster services.
         tcp_time: The idle time and probe interval of TCP keepalive. None keeps the system's setting.
     """
 

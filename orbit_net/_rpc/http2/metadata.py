@@ -65,7 +65,7 @@ class RawMetadata(Collection[tuple[str, MetadataValue]]):
 
     @classmethod
     def received(cls, fields: Iterable[tuple[bytes, bytes]]) -> Self:
-        """Return the metadata among header ``fields``. Never raises: a value with broken base64 is left out.
+        """Build the metadata from received HTTP/2 header ``fields``, skipping binary values that are not valid base64.
 
         :meta private:
         """

@@ -260,7 +260,7 @@ _GAPS = 64
 
 
 class Receiver:
-    """Turns frames into events and into changes of the connection's state.
+    """Processes received HTTP/2 frames: updates the connection's state and produces events.
 
     A rule broken on one stream resets that stream; anything else raises :class:`RemoteProtocolError`, which ends the
     connection (RFC 9113 §5.4).

@@ -41,11 +41,12 @@ def current_identity() -> Any:
 class BearerAuthentication:
     """A server interceptor that rejects calls without a valid bearer token.
 
-    ``verify`` is an async function that takes the token and returns the caller's identity, available from
-    :func:`current_identity`, or a false value. All other calls fail with UNAUTHENTICATED and the same message, also if
-    ``verify`` raises; only the exception's type is logged. A :class:`grpclib.GRPCError` from it becomes the call's
-    status. ``exempt`` lists paths (``/package.Service/Method``) that need no token. An unauthenticated client can still
-    discover which methods exist, unless :class:`~orbit_net.server.ServerSettings` hides them.
+    ``verify`` is an async function that takes the token and returns the caller's identity, which handlers get from
+    :func:`current_identity`, or a false value to reject the token. A call with a missing or rejected token fails with
+    UNAUTHENTICATED, always with the same message. So does a call for which ``verify`` raises, and only the exception's
+    type is logged; but a :class:`grpclib.GRPCError` from ``verify`` becomes the call's status. ``exempt`` lists paths
+    (``/package.Service/Method``) that need no token. An unauthenticated client can still discover which methods exist,
+    unless :class:`~orbit_net.server.ServerSettings` hides them.
 
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """

@@ -23,12 +23,12 @@ _ALLOWED: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
 
 @set_module("orbit_net.interceptors")
 class ConcurrencyLimit:
-    """A server interceptor that runs at most ``limit`` handlers concurrently, queues ``queue`` calls, and sheds the
-    rest.
+    """A load-shedding server interceptor: runs at most ``limit`` calls, queues ``queue`` more, and rejects the rest.
 
-    A shed call fails immediately with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE to make clients retry elsewhere.
-    The queue is FIFO; a call leaves it when it is cancelled or its deadline passes. Several servers can share one
-    limit. ``active``, ``waiting`` and the cumulative ``shed`` are for monitoring.
+    A rejected call fails immediately with ``status``: RESOURCE_EXHAUSTED, or UNAVAILABLE to make clients retry
+    elsewhere. The queue is FIFO; a call leaves it when it is cancelled or its deadline passes. Several servers can
+    share one limit. For monitoring, ``active`` and ``waiting`` count the running and queued calls, and ``shed`` all
+    calls rejected so far.
 
     Put it after authentication, or unauthenticated calls use up the limit.
     """
@@ -53,7 +53,7 @@ class ConcurrencyLimit:
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
-        """Run the call when a slot is free, or shed it."""
+        """Run the call once fewer than ``limit`` calls are running, or reject it if the queue is full."""
         await self._enter()
         try:
             await proceed(call)

@@ -23,9 +23,9 @@ AnyCall = TypeVar("AnyCall", bound=Call)
 class CallLogging:
     """A client or server interceptor that logs the method, status and duration of each call when it ends.
 
-    ``level`` is for calls that ended with OK, ``failure_level`` for the others, whose text is logged too, as a quoted
-    string: it may come from the peer. Messages and metadata are never logged. A line goes to ``logger``, by default
-    ``orbit_net.calls``.
+    Calls that end with OK are logged at ``level``, and all others at ``failure_level`` with their status message, which
+    is quoted because it may come from the peer. Payloads and metadata are never logged. Records go to ``logger``, by
+    default ``orbit_net.calls``.
     """
 
     def __init__(

@@ -49,8 +49,9 @@ def blocking(
 def blocking(method: Any, /) -> Any:
     """Mark a ``def`` method of a service as blocking, so that it always runs in a thread.
 
-    The server recognizes most blocking methods without it. Type checkers need it: they then see the async signature
-    that the generated base declares. The function itself is returned, so a direct call still blocks.
+    The server detects most blocking methods without this decorator. It also makes type checkers accept a plain ``def``
+    as an override of the generated base class's async method. The function is not wrapped, so a direct call still
+    blocks.
     """
     if iscoroutinefunction(method) or isasyncgenfunction(method):
         raise ConfigurationError(f"@blocking applies to a plain 'def', and {method.__qualname__} is async")

@@ -244,7 +244,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
 
     @property
     def writer(self) -> Writer:
-        """The object that writes the frames of this call's connection. Internal."""
+        """The object that writes HTTP/2 frames to this call's connection. Not for use by applications."""
         return self._stream.connection.writer
 
     @property
@@ -297,9 +297,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a message is larger than the limit of {size} bytes")
 
     def retype(self, message_type: type[Any]) -> bool:
-        """Switch the call to a wire-compatible message class; False if a hook, listener or codec prevents it.
+        """Use ``message_type``, which must have the same protobuf encoding, for this call's messages.
 
-        Internal.
+        Return False and change nothing if an interceptor, a grpclib event listener or a custom codec sees the messages
+        and so may rely on their class. Not for use by applications.
         """
         return self._retype(message_type, self._context.codec, self._context.listeners)
 
@@ -443,9 +444,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         self._compression = compression if compression in self._head.accepts else None
 
     async def send_initial_metadata(self, *, metadata: MetadataLike | None = None) -> None:
-        """Send the response headers now, instead of when ``ServerSettings.response_headers`` would. Does not wait.
+        """Send the response headers with the initial metadata now, instead of leaving that to the server.
 
-        A call without metadata has no effect if the server has sent the headers automatically and no message yet.
+        Does not wait. If the server has already sent the headers automatically, but no message yet, calling this
+        without metadata has no effect.
         """
         if self._headers_sent or self._trailers_sent:
             if self._early and not (metadata or self._sent or self._trailers_sent):
@@ -586,8 +588,8 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     ) -> NoReturn:
         """End the call with ``status`` by raising :class:`grpclib.GRPCError`.
 
-        Use it to forward the status of a downstream call. An uncaught :class:`RpcError` becomes UNKNOWN, because
-        another service's status is not this one's.
+        Also use it to forward the status of a failed downstream call: an :class:`RpcError` that the handler does not
+        catch ends this call with UNKNOWN, not with the downstream status.
 
         Args:
             status: Any status but OK.
@@ -746,7 +748,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         record(self._load, values)
 
     def report_load(self, whole: Load) -> None:
-        """Merge the server-wide metrics ``whole`` into this call's load report when the trailers are sent."""
+        """Add the server-wide load metrics ``whole`` to the ORCA load report in this call's trailers (gRFC A51)."""
         self._server_load = whole
 
     def _load_field(self) -> Field | None:
@@ -767,7 +769,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        """Send the status for the block's outcome, as grpclib does. Suppresses exceptions, but not cancellation."""
+        """End the call when the ``async with`` block exits, as grpclib does: with OK, or an exception's status.
+
+        The exception is suppressed unless it is a cancellation.
+        """
         if isinstance(error, Exception):
             await self._finish_with_exception(error)
         elif error is None and not self._finished:

@@ -58,7 +58,7 @@ class ServerSettings:
 
     Args:
         max_receive_message: The largest request, also after decompression. None means 4 MiB, or 16 MiB if the server
-            has an Orbit service; ``Server.settings`` has the effective value.
+            hosts Orbit's cluster services; ``Server.settings`` has the effective value.
         max_send_message: The largest response before compression, or None for no limit.
         max_concurrent_streams: Calls per connection. A handler counts until it ends, even if its client has gone.
         max_header_list: The largest request header list.
@@ -116,9 +116,7 @@ class ServerSettings:
 
     @classmethod
     def matching(cls, transport: Transport) -> ServerSettings:
-        """Return settings that match the clients' ``TransportConfig``: the same message limit, and their pings
-        allowed.
-        """
+        """Return server settings that accept the message size and ping rate of a client's ``TransportConfig``."""
         interval = permitted_interval(transport.keep_alive_interval)
         size = transport.max_message_size
         return cls(
@@ -128,7 +126,11 @@ class ServerSettings:
         )
 
     def completed(self, paths: Iterable[str]) -> ServerSettings:
-        """Return these settings with each None replaced by the default for a server with the methods ``paths``."""
+        """Return a copy with defaults filled in for the message size limit and ping policy, where they are None.
+
+        ``paths`` are the gRPC methods that the server handles. The defaults are more permissive if they include Orbit's
+        cluster services.
+        """
         defaults, keepalive, size = defaults_for(paths), self.keepalive, self.max_receive_message
         interval, without_calls = keepalive.min_ping_interval, keepalive.permit_without_calls
         return replace(

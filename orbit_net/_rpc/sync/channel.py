@@ -39,7 +39,7 @@ class Channel(BlockingResource[AsyncChannel]):
     background event loop, so they must not block.
 
     The channel opens on its first call. :meth:`close`, or exiting its ``with`` block, closes it and fails open calls. A
-    channel that lasts as long as the program needs neither. In a forked process it reconnects.
+    channel that is used until the program exits need not be closed. In a forked process it reconnects.
 
     Example::
 

@@ -21,9 +21,9 @@ Reply = TypeVar("Reply")
 class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
     """A blocking bidirectional call: a context manager, and an iterator over the responses.
 
-    Every operation raises :class:`~orbit_net.errors.RpcError` if the call has failed. Exiting the block normally waits
-    for the status if the response is complete or due; exiting early or with an exception cancels the call. One thread
-    may receive while others send.
+    Every operation raises :class:`~orbit_net.errors.RpcError` if the call has failed. A normal exit from the block
+    waits for the final status if the request stream was ended or the whole response was read. Any other exit cancels
+    the call. One thread may receive while others send.
     """
 
     _call: AsyncStream[Request, Reply]

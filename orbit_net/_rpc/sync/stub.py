@@ -54,14 +54,14 @@ class Stub:
     def with_options(self, **options: Unpack[CallOptions]) -> Self:
         """Return a copy of the stub with different default call options.
 
-        What is not named stays as it is; None takes an option back. Raises :class:`TypeError` for any other.
+        Omitted options keep their values, and None resets one. Raises :class:`TypeError` for an unknown option.
         """
         stub = copy(self)
         stub._calls = self._calls.having(**options)  # noqa: SLF001 - it is one of these
         return stub
 
     def having(self, **options: Unpack[CallOptions]) -> Self:
-        """Alias of :meth:`with_options`."""
+        """Return a copy of the stub with different default call options. An alias of :meth:`with_options`."""
         return Stub.with_options(self, **options)
 
     def _unary_unary(

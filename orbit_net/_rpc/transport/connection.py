@@ -301,7 +301,7 @@ class Connection:
 
     @property
     def can_open(self) -> bool:
-        """Whether a stream can be opened at this moment."""
+        """Whether a new HTTP/2 stream can be opened on this connection now."""
         return self.usable and self._state.can_open
 
     async def wait_closed(self) -> None:
@@ -341,7 +341,7 @@ class Connection:
         self.writer.wake_all()
 
     def notify_owner(self) -> None:
-        """Notify the connection's owner of a state change, by calling ``on_change`` if it is set."""
+        """Report a change of the connection's state to its channel or server, through the ``on_change`` callback."""
         if self.on_change is not None:
             self.on_change()
 
@@ -382,7 +382,7 @@ class Connection:
         return stream
 
     def release(self, stream: Stream) -> None:
-        """Remove a stream whose call has ended."""
+        """Remove an HTTP/2 stream from the connection after its call has ended."""
         if self._streams.pop(stream.id, None) is None:
             return
         wire = self.wire
@@ -477,12 +477,12 @@ class Connection:
     # --- called by the timers and the dispatcher ---
 
     def rest(self) -> None:
-        """Stop the writer task until there is something to write."""
+        """Let the task that writes to the socket exit while the connection is idle. It restarts on the next write."""
         if self.tasks is not None:
             self.writer.rest(partial(self.tasks.begin, self._write))
 
     def flush(self) -> None:
-        """Wake the writer if frames are queued, and close the connection if it has drained."""
+        """Have the queued HTTP/2 frames written, and close the connection if it is draining and has no streams left."""
         if self.wire.wants_write:
             self.wake_writer()
         if self.wire.drained:

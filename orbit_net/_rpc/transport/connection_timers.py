@@ -41,7 +41,10 @@ _NEVER: Final = float("inf")
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class UpkeepSettings:
-    """The timer settings of one connection. Users set them through ChannelSettings and ServerSettings."""
+    """The keepalive, idle, maximum age and timeout settings of one HTTP/2 connection.
+
+    They are derived from ``ChannelSettings`` or ``ServerSettings``.
+    """
 
     keepalive: KeepaliveSettings | ServerKeepaliveSettings = field(default_factory=KeepaliveSettings)
     life: LifeSettings = field(default_factory=LifeSettings)

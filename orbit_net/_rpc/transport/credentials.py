@@ -173,7 +173,7 @@ def _read(source: Pem, what: str) -> bytes:
 
 @set_module("orbit_net.net")
 class Credentials:
-    """The loaded certificates of a :class:`TlsConfig`, for one side. Performs TLS handshakes.
+    """The loaded certificates of a :class:`TlsConfig`, for a client or a server. Performs TLS handshakes.
 
     A reload replaces the :class:`ssl.SSLContext` atomically, so a handshake never mixes old and new files. Raises
     :class:`ConfigurationError` if the files are unusable.
@@ -200,13 +200,13 @@ class Credentials:
 
     @classmethod
     def for_client(cls, config: TlsConfig) -> Self:
-        """Return the credentials for a channel."""
+        """Return the client-side TLS credentials for a channel."""
         return cls(config, server=False)
 
     def reload(self) -> None:
-        """Call the provider and read the files now; later handshakes use the result. Blocks while it does so.
+        """Reload the TLS certificates from their files or provider function, for later handshakes. Blocks.
 
-        Raises :class:`ConfigurationError` for certificates that are not usable; then the old ones stay.
+        Raises :class:`ConfigurationError` if the new certificates are unusable, and keeps the old ones.
         """
         with self._loading:
             seen = self._fingerprint()
@@ -214,10 +214,10 @@ class Credentials:
             self._loaded = seen
 
     async def watch(self) -> None:
-        """Poll the files and the provider every ``poll_interval`` seconds until cancelled; return if there are none.
+        """Reload the TLS certificates when they change, checking every ``poll_interval`` seconds until cancelled.
 
-        Invalid or half-written files are skipped, with one warning per change. If several channels share these
-        credentials, only one polls at a time.
+        Returns immediately if there are no certificate files and no provider function. Invalid or half-written files
+        are skipped, with one warning per change. If several channels share these credentials, only one polls at a time.
         """
         interval = self.config.poll_interval
         if interval and (self.config.files or self.config.provider is not None):

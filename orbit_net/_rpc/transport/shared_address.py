@@ -36,7 +36,10 @@ _NEIGHBOURS: Final = 3
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class ProcessSockets:
-    """The listening sockets of one worker process: its ``own``, and those of ``others``, used if they fall behind."""
+    """The listening sockets of one server worker process.
+
+    It accepts connections from its ``own`` sockets, and from those of the ``others`` when these workers fall behind.
+    """
 
     own: list[socket]
     others: list[socket]

@@ -36,8 +36,8 @@ _log: Final = logging.getLogger("orbit_net.net")
 class Peer:
     """The remote end of a connection, compatible with grpclib's ``Peer``.
 
-    ``certificate`` is its verified TLS certificate, and ``identity`` what it has authenticated as in a call (see
-    ``ServerStream.identify_peer``). Either may be None.
+    ``certificate`` is its verified TLS certificate, and ``identity`` is the identity that a handler recorded after
+    authenticating it (see ``ServerStream.identify_peer``). Either may be None.
     """
 
     address: tuple[str, int] | str | None
@@ -86,7 +86,7 @@ _PROBES: Final = 4
 
 
 def prepare(stream: ByteStream, *, tcp_keepalive: float | None) -> None:
-    """Apply :func:`prepare_socket` to a stream's socket, if it has one."""
+    """Set TCP_NODELAY and TCP keepalive on a byte stream's socket, if it has one; see :func:`prepare_socket`."""
     raw = stream.extra(SocketAttribute.raw_socket, None)
     if raw is not None:
         prepare_socket(raw, tcp_keepalive=tcp_keepalive)

@@ -33,7 +33,7 @@ _BURST: Final = 64
 @set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The reason why a stream ended abnormally.
+    """The reason why a gRPC call's HTTP/2 stream ended abnormally.
 
     Args:
         status: The status for the call.
@@ -92,7 +92,7 @@ class StreamMeter(Protocol):
 
 @set_module("orbit_net.net")
 class Stream:
-    """One HTTP/2 stream: the connection's reader fills it, and one call consumes it.
+    """One HTTP/2 stream: buffers the messages that the connection receives for a gRPC call, and sends the call's.
 
     A failed stream sets ``failure`` instead of raising. One task may wait to receive, and any number to send.
     """
@@ -133,13 +133,13 @@ class Stream:
     # --- called by the connection's reader ---
 
     def wake(self) -> None:
-        """Wake the receiving task."""
+        """Wake the task that waits for incoming data on this HTTP/2 stream, if there is one."""
         waiter = self._waiter
         if waiter is not None:
             waiter.set()
 
     def make_room(self) -> None:
-        """Wake the tasks that wait for send capacity."""
+        """Wake the tasks that are blocked by backpressure while sending on this HTTP/2 stream."""
         if self._room is not None:
             self._room.set()
             self._room = None
@@ -152,9 +152,11 @@ class Stream:
             writer.wake_all(self.id)
 
     def fail(self, failure: Failure) -> None:
-        """Fail the stream. Buffered messages stay readable unless the failure is urgent.
+        """Record ``failure`` as the reason why this HTTP/2 stream ended, and wake the tasks that wait on it.
 
-        On a client with a complete response, only an urgent failure has an effect.
+        Messages that were already received stay readable, and a client that has the complete response ignores the
+        failure. If ``failure.urgent`` is true, the stream fails in any case and unread messages are discarded. Only the
+        first failure is recorded.
         """
         complete = self.ended and self.connection.wire.client
         # The first failure wins. A complete response is the call's result, even if the connection is then lost.
@@ -171,7 +173,7 @@ class Stream:
     # --- called by the call ---
 
     async def arrival(self) -> None:
-        """Wait for a message, headers, the end, a failure or the stream's release. Cancellation loses nothing."""
+        """Wait until headers or a message arrive, or the stream ends, fails or is released. Safe to cancel."""
         if self._waiter is not None:
             raise LocalProtocolError("another task is already receiving from this call")
         if self.released:
@@ -187,12 +189,15 @@ class Stream:
             self._waiter = None
 
     def watch(self, waiter: Waiter | None) -> None:
-        """Notify ``waiter`` of each arrival, or stop with None. No task may wait to receive meanwhile."""
+        """Call ``waiter.set()`` whenever this stream receives something or fails; None unregisters the waiter.
+
+        No task may wait in :meth:`receive` while a waiter is registered.
+        """
         # A hedged call waits on several streams with one waiter.
         self._waiter = waiter
 
     async def receive(self) -> bytes | None:
-        """Return the next message, or None if there will be none; then check ``failure`` and ``released``.
+        """Return the next gRPC message, or None if the stream has ended, failed (see ``failure``) or been released.
 
         Returns a buffered message without waiting, but yields to the event loop every 64 messages.
         """
@@ -229,7 +234,7 @@ class Stream:
         self.connection.wake_writer()
 
     def send(self, message: bytes, *, end: bool = False) -> bool:
-        """Queue a message; False when the caller should wait for :meth:`room` before the next."""
+        """Queue a gRPC message. Return False if the send queue is now full: await :meth:`room` before sending more."""
         has_room = self.connection.wire.send_message(self.id, message, end=end)
         self.connection.wake_writer()
         meter = self.meter
@@ -241,10 +246,10 @@ class Stream:
 
     @property
     def crowded(self) -> bool:
-        """Whether the connection's send queue is full, so that a message must wait for its :meth:`turn`.
+        """Whether the send queue that all streams of the connection share is full.
 
-        Only servers check this, since a client may stop reading many streams. A client's own requests are bounded by
-        its callers, and wait only for :meth:`room`.
+        A server then awaits :meth:`turn` before it queues a message, which bounds its memory if a client stops reading
+        many streams. A client applies only the per-stream backpressure of :meth:`room`.
         """
         outbox = self.connection.wire.outbox
         return outbox.data_size >= outbox.high_water
@@ -267,7 +272,10 @@ class Stream:
         return self.connection.wire.peer.max_header_list
 
     def limit_messages(self, size: int) -> bool:
-        """Limit received messages to ``size`` bytes. Return False if a partly received one still needs more."""
+        """Limit received messages to ``size`` bytes.
+
+        Return False if a message is already arriving and more than ``size`` bytes of it are outstanding.
+        """
         state = self.connection.wire.streams.get(self.id)
         if state is None:
             return True
@@ -275,25 +283,29 @@ class Stream:
         return state.deframer.missing <= size
 
     def count_refusal(self, *, unserved: bool = False) -> None:
-        """Count a server call that ends with an error status. ``unserved`` means that it reached no handler."""
+        """Count a server call that ended with an error status in the connection's statistics.
+
+        ``unserved`` means that it was rejected before any handler ran, so a reset by the client does not count towards
+        the flood limits.
+        """
         wire = self.connection.wire
         wire.counters.refused += 1
         if unserved:
             wire.guard.call_unserved()
 
     async def turn(self, size: int) -> None:
-        """Wait until a message of ``size`` bytes may be queued on the connection, or the stream has failed."""
+        """Wait until the connection's shared send queue has space for ``size`` bytes, or this stream has failed."""
         writer = self.connection.writer
         while not (self.failure or self.released or writer.has_turn(self.id, size)):
             await writer.turn(self.id, size)
 
     def send_end(self) -> None:
-        """Queue the end of a request."""
+        """Queue END_STREAM, which half-closes the stream after the client's last request message."""
         self.connection.wire.send_end(self.id)
         self.connection.wake_writer()
 
     def send_trailers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
-        """Queue the end of a response."""
+        """Queue the trailers that end the response: the constant fields in ``template``, then ``extra``."""
         self.connection.wire.send_trailers(self.id, template, extra)
         self.connection.wake_writer()
 
@@ -328,9 +340,10 @@ class Stream:
                 self.meter.on_released(self)
 
     def abandon(self, on_answer: Callable[[HeaderBlock], None]) -> None:
-        """Release the stream, and call ``on_answer(trailers)`` if its response was already in flight.
+        """Cancel and release a client's stream, but call ``on_answer(trailers)`` if the response still arrives.
 
-        The callback runs in the connection's reader and must not block.
+        Hedging uses this to count cancelled attempts that the server completed anyway. The callback runs in the task
+        that reads the connection, and must not block.
         """
         self.connection.late_answers.add(self, on_answer)
 

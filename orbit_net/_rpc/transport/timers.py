@@ -81,7 +81,7 @@ class Timers:
         return timer
 
     def check_home(self, kind: str) -> None:
-        """Raise :class:`ConfigurationError` if called from another event loop than the one that runs the timers."""
+        """Raise :class:`ConfigurationError` if the caller is not on the event loop that runs these timers."""
         if self._backend is not None and not self._backend.is_here():
             raise opened_elsewhere(kind)
 

@@ -164,8 +164,8 @@ class TlsStream(ByteStream):
     """A TLS byte stream over another byte stream. Call :meth:`handshake` first.
 
     One task may receive while another sends. EOF without close_notify counts as a normal close, since HTTP/2 detects
-    truncation itself. Records that a read provokes (the response to a KeyUpdate) go out with the next write, as RFC
-    8446 §4.6.3 allows. Over a :class:`SocketStream` it also has ``send_now`` and :meth:`flush`.
+    truncation itself. TLS records that a read generates, such as the response to a KeyUpdate, are sent with the next
+    write, as RFC 8446 §4.6.3 allows. Over a :class:`SocketStream` it also has ``send_now`` and :meth:`flush`.
     """
 
     _socket: SocketStream

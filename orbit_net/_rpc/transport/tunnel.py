@@ -32,7 +32,10 @@ _BEGINNING: Final = b"HTTP/1."
 
 
 def proxy_for(target: str, proxy: str | None) -> bool:
-    """Return whether ``target`` is reached through a proxy. Raises like :func:`tunnel_for`."""
+    """Return whether ``target`` is reached through an HTTP proxy, given by ``proxy`` or by environment variables.
+
+    Raises :class:`ConfigurationError` for an invalid proxy URL.
+    """
     return choose_proxy(proxy, target, os.environ) is not None
 
 
@@ -41,8 +44,9 @@ def tunnel_for(
 ) -> Callable[[], Awaitable[ByteStream]] | None:
     """Return a function that connects to ``target`` through its proxy, or None to connect directly.
 
-    See :func:`choose_proxy`. The proxy gets half of the attempt's ``timeout``, so that its timeout error, which names
-    the proxy, comes first.
+    The HTTP CONNECT proxy is given by ``proxy`` or by environment variables (see :func:`choose_proxy`). Opening the
+    tunnel may take half of ``timeout``, so that a slow proxy is reported by name before the whole connection attempt
+    times out.
     """
     chosen = choose_proxy(proxy, target, os.environ)
     if chosen is None:

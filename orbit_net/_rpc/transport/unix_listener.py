@@ -62,8 +62,8 @@ class UnixListener(Listener[SocketStream]):
     def unlink(self) -> None:
         """Remove the socket file. Does not wait.
 
-        Call it before closing the socket: until then, no other file can reuse its inode and no other server takes the
-        path.
+        Call it before closing the socket. Afterwards, another server could have bound the same path, and its file might
+        be removed by mistake.
         """
         self._file.unlink()
 

@@ -83,7 +83,7 @@ class Latencies:
         return found
 
     def bars(self, most: int) -> list[Bar]:
-        """Return at most ``most`` histogram bars, from the shortest to the longest duration, on a logarithmic scale.
+        """Return the latency histogram as at most ``most`` bars of logarithmic width, shortest durations first.
 
         The scale keeps the bulk of the samples visible when there are outliers.
         """

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.benchmark")
 class Run:
-    """One benchmark run: calls ``call(caller, number)`` as ``load`` specifies, and records the results.
+    """One run of a gRPC load test: repeatedly awaits ``call(caller, number)`` at the concurrency and rate in ``load``.
 
     ``caller`` is the index of the concurrent caller, and ``number`` that of the call. An
     :class:`~orbit_net.errors.RpcError` is recorded; any other exception ends the run.

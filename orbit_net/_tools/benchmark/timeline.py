@@ -34,7 +34,10 @@ class Part:
 
 @set_module("orbit_net.benchmark")
 class Timeline:
-    """A benchmark's calls in intervals of ``width`` seconds. Beyond 120 intervals, neighbours are merged in pairs."""
+    """A benchmark's calls, grouped by finishing time into intervals of ``width`` seconds.
+
+    When there are more than 120 intervals, adjacent ones are merged and the width doubles.
+    """
 
     __slots__ = ("parts", "width")
 

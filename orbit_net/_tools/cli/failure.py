@@ -17,7 +17,7 @@ RPC_STATUS: Final = 64
 
 
 class Failure(Exception):
-    """Ends a command: ``reason`` is printed on standard error, and ``status`` is the exit status."""
+    """An error that ends an ``orbit-net`` command: ``reason`` goes to standard error, ``status`` is the exit status."""
 
     def __init__(self, reason: str, status: int = 1) -> None:
         super().__init__(reason)

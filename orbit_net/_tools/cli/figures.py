@@ -1,4 +1,4 @@
-"""Formats latencies, ages, rates and counts for display."""
+"""Formats latencies, ages, rates and counts for the output of the ``orbit-net`` command line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Command-line helpers that query which node stores each shard of transactional state, and move shards off a node."""
+"""Command-line helpers that find which cluster node stores each shard of the actors' transactional state.
+
+They also move the shards off a node that is being removed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The set-up shared by ``orbit-net list`` and ``describe``: open the schema of a server or of files."""
+"""Loads protobuf descriptors for ``orbit-net list`` and ``describe``, by server reflection or from local files."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar

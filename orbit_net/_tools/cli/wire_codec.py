@@ -1,4 +1,4 @@
-"""A codec that passes encoded messages through, for commands that learn the message types after connecting."""
+"""A gRPC codec that leaves messages as bytes, for commands that get the message types by server reflection."""
 
 from functools import cached_property
 from typing import Any

@@ -46,7 +46,7 @@ class CheckBase(ABC):
         await self.__check__()
 
     def observe(self, observer: Callable[[], None]) -> None:
-        """Call ``observer()`` after each change from now on. It must not block."""
+        """Call ``observer()`` whenever the result of this health check changes. It must not block."""
         self._observers.append(observer)
 
     def _settle(self, value: bool | None) -> bool:

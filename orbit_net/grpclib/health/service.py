@@ -36,7 +36,8 @@ OVERALL: Final = _Overall()
 class Health(GrpcHealthService):
     """The gRPC service ``grpc.health.v1.Health``, which derives each service's status from its health checks.
 
-    A service is SERVING if all its checks are healthy, or it has none, and UNKNOWN while nothing is known of any.
+    A service is SERVING if all its checks are healthy, or it has none, and UNKNOWN while none of its checks has a
+    result. Otherwise it is NOT_SERVING.
 
     Example::
 
@@ -60,7 +61,7 @@ class Health(GrpcHealthService):
             self._known.set(name, _status_of(checks))
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Run the service's due checks, and return its status."""
+        """Run those of a service's health checks whose cached result has expired, and return its serving status."""
         for check in self._checks.get(request.service, ()):
             await check.__check__()
         return await super().check(request)

@@ -20,7 +20,8 @@ class ServerReflection(Reflection):
     def extend(cls, services: Collection[Any], *, pool: Any = None) -> list[Any | Self]:
         """Return ``services`` plus a reflection service that describes them.
 
-        ``pool`` is the google.protobuf descriptor pool to use, if it is not that of their messages.
+        ``pool`` is the google.protobuf descriptor pool to read. It defaults to the pool of the services' message
+        classes.
         """
         names = [name for service in services for name in service_names(service)]
         return [*services, cls(services, files=() if pool is None else files_of_pool(pool, names))]

@@ -1,4 +1,4 @@
-"""A balancer's backends: each endpoint's subchannel, health, load reports and outlier record."""
+"""The load balancer's state for each server: its subchannel, health, load reports and outlier detection counters."""
 
 from __future__ import annotations
 

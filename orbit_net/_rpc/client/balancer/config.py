@@ -97,7 +97,7 @@ class RingHash:
     backend.
 
     Args:
-        min_ring_size: The minimum number of ring entries. Used only if ``places`` is None.
+        min_ring_size: The minimum number of ring entries. Used only for the gRFC's ring (``places=None``).
         max_ring_size: The maximum number of ring entries, of 16 bytes each.
         header: The metadata key whose value is hashed.
         places: Ring entries per unit of a backend's weight, halved until the ring fits ``max_ring_size``. Removing a

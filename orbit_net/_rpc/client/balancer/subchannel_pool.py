@@ -59,7 +59,7 @@ class SubchannelPool(Openable):
             await self.wait_idle()
 
     def attach(self, tasks: Tasks) -> None:
-        """Open the pool in an owner's task group instead of with ``async with``."""
+        """Open the pool and run its connections in the given task group, as an alternative to ``async with``."""
         self._tasks = tasks
 
     @property
@@ -68,14 +68,17 @@ class SubchannelPool(Openable):
         return tuple(self._by_key.values())
 
     def credentials(self, tls: TlsConfig) -> Credentials:
-        """Return the cached credentials for ``tls``. Each channel that uses them reloads changed files."""
+        """Return the loaded certificates for the TLS configuration ``tls``, cached so that channels share them."""
         found = self._credentials.get(tls)
         if found is None:
             found = self._credentials[tls] = Credentials.for_client(tls)
         return found
 
     def take(self, key: Hashable, make: Callable[[], Subchannel], observer: Callable[[Subchannel], None]) -> Subchannel:
-        """Acquire the subchannel for ``key``, creating it with ``make`` if needed, and add a state ``observer``."""
+        """Return the shared subchannel for ``key`` and count a reference to it; ``make`` creates it if it is new.
+
+        ``observer`` is called when the subchannel's connectivity state changes.
+        """
         if self._tasks is None:
             raise ConfigurationError("the pool of subchannels is not open: use it inside 'async with'")
         subchannel = self._by_key.get(key)
@@ -88,7 +91,7 @@ class SubchannelPool(Openable):
         return subchannel
 
     def give_back(self, key: Hashable, observer: Callable[[Subchannel], None]) -> None:
-        """Release the subchannel for ``key``. After its last release it drains and closes."""
+        """Release a reference to the shared subchannel for ``key``. After the last one, it drains and closes."""
         subchannel = self._by_key[key]
         subchannel.observers = tuple(one for one in subchannel.observers if one != observer)
         self._users[key] -= 1

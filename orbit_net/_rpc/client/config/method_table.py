@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.client")
 class RawPath(str):
-    """A method path that is sent as it is, even without a leading slash. It must be visible ASCII."""
+    """A gRPC method path that is sent as ``:path`` unchanged, even without a leading slash. Must be visible ASCII."""
 
     __slots__ = ()
 

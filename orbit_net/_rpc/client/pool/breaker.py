@@ -42,8 +42,9 @@ class BreakerState(Enum):
 class BreakerPolicy:
     """Settings of a pool's per-endpoint circuit breaker. Durations are seconds or :class:`~datetime.timedelta`.
 
-    When the isolation ends, the pool tries to connect in the background, and reopens the circuit if that fails.
-    Otherwise one call at a time is allowed, and each success doubles that limit.
+    An open circuit rejects calls for the time ``isolation``. The pool then tries to connect in the background, and
+    reopens the circuit if that fails. Otherwise the circuit is half-open: one call at a time is allowed, and each
+    success doubles that limit.
 
     Args:
         failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit.

@@ -1,4 +1,4 @@
-"""Orbit's transport settings, and their mapping to channel settings and a service config."""
+"""The settings for connections between cluster nodes, and their mapping to channel settings and a service config."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class TransportConfig:
         number("TransportConfig.retry_backoff_multiplier", self.retry_backoff_multiplier, 1)
 
     def channel_settings(self) -> ChannelSettings:
-        """Return the equivalent channel settings."""
+        """Return the :class:`~orbit_net.client.ChannelSettings` with this configuration's limits and timeouts."""
         initial, timeout = self.retry_backoff_initial, self.keep_alive_timeout
         return ChannelSettings(
             keepalive=KeepaliveSettings(
@@ -93,7 +93,10 @@ class TransportConfig:
         )
 
     def service_config(self, *, timeout: bool = True) -> ServiceConfig:
-        """Return the equivalent service config for all methods. ``timeout=False`` omits ``request_timeout``."""
+        """Return a gRPC service config that applies this configuration's retries and request timeout to all methods.
+
+        ``timeout=False`` leaves out the request timeout.
+        """
         retry = None
         if self.retry_attempts:
             initial = self.retry_backoff_initial

@@ -177,8 +177,8 @@ class ConnectionPool(Openable):
         """Return the pooled connection for ``endpoint``, which is a :class:`~orbit_net.client.Channel` target.
 
         Pass it to a stub like a channel. Each call uses an underlying connection with a free stream, and the first call
-        connects. Raises :class:`ConfigurationError` for an invalid endpoint, and :class:`ConnectError` while its
-        circuit is open.
+        connects. Raises :class:`ConfigurationError` for an invalid endpoint, and :class:`ConnectError` while the
+        endpoint's circuit breaker is open.
         """
         await anyio.lowlevel.checkpoint()
         connection = self._connections.get(endpoint)
@@ -193,7 +193,7 @@ class ConnectionPool(Openable):
         return connection
 
     def endpoint(self, name: str) -> Endpoint:
-        """Return the state of an endpoint, creating it if necessary. Used by pooled connections."""
+        """Return the object that holds an endpoint's connections, circuit breaker and counters, creating it if new."""
         if self.closed:
             raise NetworkError("the connection pool is closed")
         if not self._owner.opened:
@@ -209,9 +209,10 @@ class ConnectionPool(Openable):
         return tuple(member.channel for endpoint in self._endpoints.values() for member in endpoint.members)
 
     async def cleanup_idle_connections(self, max_idle: float | timedelta = MAX_IDLE) -> int:
-        """Close connections that are idle for ``max_idle`` seconds, or idle and too old. Return their number.
+        """Close the connections that have been idle for ``max_idle`` seconds, and return how many were closed.
 
-        0 closes all connections without calls. Does not wait for them to end.
+        Idle connections past their maximum age are closed too. With ``max_idle=0``, every connection without open calls
+        is closed. Does not wait for them to end.
         """
         await anyio.lowlevel.checkpoint()
         seconds = duration("max_idle", max_idle, zero=True, endless=True)

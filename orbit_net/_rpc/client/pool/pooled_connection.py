@@ -108,7 +108,8 @@ class PooledConnection(CallMaker):
         """Create a call on a pooled connection, like :meth:`Channel.request <orbit_net.client.Channel.request>`.
 
         The pool's ``request_timeout`` limits each attempt of a call with a unary response. While the endpoint's circuit
-        is open, the call fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is closed.
+        breaker is open, the call fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is
+        closed.
         """
         endpoint = self._pool.endpoint(self.target)
         member = endpoint.take()

@@ -85,7 +85,7 @@ class HedgingStats:
         self._parent = whole
 
     def add(self, *, hedges: int = 0, cancelled: int = 0, duplicates: int = 0) -> None:
-        """Add to these counters, and to the channel's if these belong to a call."""
+        """Increase these counts of hedged attempts. Counts of a single call are also added to its channel's totals."""
         self.hedges += hedges
         self.cancelled += cancelled
         self.duplicates += duplicates

@@ -88,7 +88,7 @@ class ChannelzRegistry:
 
     @property
     def channels(self) -> list[ChannelEntry]:
-        """The entries of the live channels, sorted by ID."""
+        """The channelz data (ID and event trace) of each registered channel that still exists, sorted by ID."""
         # A pool's channels change, so they are collected on each query. Iterate over a copy: add() changes the set.
         for pool in [one for one in self._added if isinstance(one, ConnectionPool)]:
             for channel in pool.channels:
@@ -97,7 +97,7 @@ class ChannelzRegistry:
 
     @property
     def servers(self) -> list[ServerEntry]:
-        """The entries of the live servers, sorted by ID."""
+        """The channelz data of each registered server that still exists, sorted by ID."""
         return list(self._servers.values())
 
     @property

@@ -48,7 +48,7 @@ class HealthRegistry:
         return self._statuses.get(service)
 
     def set(self, service: str, status: ServingStatus) -> None:
-        """Set a status and wake the watchers; ignored after :meth:`shut_down`."""
+        """Set a service's health status and notify its watchers. Ignored after :meth:`shut_down`."""
         # gRPC health checking: no service recovers after a shutdown, even if a late task sets it.
         if not self._shut_down and self._statuses.get(service) is not status:
             self._statuses[service] = ServingStatus(status)
@@ -66,7 +66,7 @@ class HealthRegistry:
         self._changed.set()
 
     def wake(self) -> None:
-        """Make the watchers re-evaluate their ``until`` condition."""
+        """Wake every :meth:`watch` iterator, so that it checks whether its ``until`` callback asks it to stop."""
         self._changed.set()
 
     async def watch(
@@ -74,8 +74,8 @@ class HealthRegistry:
     ) -> AsyncGenerator[ServingStatus, None]:
         """Yield a service's status now and after each change; SERVICE_UNKNOWN while it is not registered.
 
-        Once ``until()`` is true, which is checked after each change and :meth:`wake`, it yields NOT_SERVING and ends.
-        To stop earlier, close the generator with :func:`contextlib.aclosing`.
+        The callback ``until`` is checked after each change and after :meth:`wake`. Once it returns true, the generator
+        yields NOT_SERVING and ends. To stop earlier, close the generator with :func:`contextlib.aclosing`.
         """
         last: ServingStatus | None = None
         while True:

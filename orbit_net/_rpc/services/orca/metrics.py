@@ -54,7 +54,7 @@ class LoadMetrics:
         self._field = None
 
     def count(self, *, ok: bool) -> None:
-        """Count a call that has ended."""
+        """Count a finished call towards the server's reported rates of calls and errors per second."""
         now = self._clock()
         self._calls.add(now)
         if not ok:
@@ -80,7 +80,7 @@ class LoadMetrics:
     def field(self) -> tuple[bytes, bytes]:
         """Return the encoded ORCA load report as a trailer field.
 
-        It is cached for 0.1 s, because encoding it costs a quarter of a call.
+        The result is cached for 0.1 s, because encoding it for every call would add about 25 % to a call's CPU time.
         """
         now = self._clock()
         if self._field is None or now - self._made >= _REUSED:

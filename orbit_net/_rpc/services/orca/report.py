@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 class LoadReporting:
     """A server interceptor that counts calls, and adds an ORCA load report to the trailers of each.
 
-    What the handler has recorded itself stays. Put it outermost, so that it counts what the others refuse too.
+    Values that the handler sets with ``record_load`` take precedence over the server-wide ``metrics``. List this
+    interceptor first, so that it also counts the calls that other interceptors reject.
 
     Example::
 

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 class OrcaService(OpenRcaServiceBase):
     """The gRPC service ``xds.service.orca.v3.OpenRcaService``, which streams a server's load ``metrics`` to clients.
 
-    A client gets a report at once and then as often as it asks, but not more often than every ``minimum_interval``
-    seconds: the 30 s of other servers keep the cost of many clients low.
+    A client gets one report immediately, and further ones at the interval that it requests, but at least
+    ``minimum_interval`` seconds apart. The default of 30 s, as in other gRPC servers, bounds the cost of many clients.
     """
 
     def __init__(self, metrics: LoadMetrics, *, minimum_interval: float | timedelta = 30.0) -> None:

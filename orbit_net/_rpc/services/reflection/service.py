@@ -53,7 +53,7 @@ class Reflection(Service):
 
     @cached_property
     def index(self) -> FileIndex:
-        """The index of all descriptors, built on first use."""
+        """The index of the services' protobuf descriptors by file name and symbol, built on first use."""
         return FileIndex([*(file for service in self._services for file in described_files(service)), *self._files])
 
     def __repr__(self) -> str:
