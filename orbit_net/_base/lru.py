@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TypeVar
+from typing import Any, TypeVar
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
@@ -21,3 +21,6 @@ class BoundedDict(OrderedDict[Key, Value]):
         self.move_to_end(key)
         if len(self) > self._max_size:
             self.popitem(last=False)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._max_size,), None, None, iter(self.items())

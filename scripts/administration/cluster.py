@@ -181,7 +181,9 @@ class Cluster:
         clerk = AddressableReference("Clerk", key_of(random.randrange(30)))
         with anyio.fail_after(_CALL):
             invocation = Invocation(clerk, method, json.dumps(arguments))
-            return invoke._value(await invoke._ask(self._any_address(), ConnectionOptions(plaintext=True), invocation))
+            return invoke._value(
+                await invoke._ask(self._any_address(), ConnectionOptions(plaintext=True), invocation, "the result")
+            )
 
     async def put(self, key: bytes) -> None:
         async with Channel(self._any_address()) as channel:

@@ -9,7 +9,7 @@ import pytest
 
 from orbit_net._base.log.rate_limit import OUTAGE
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role
-from orbit_net._cluster.raft.notifications import LeaderNotice
+from orbit_net._cluster.raft.notifications import LeaderChangeLog
 from orbit_net._cluster.raft.peer import RaftPeer
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
@@ -163,7 +163,7 @@ async def test_an_hour(story, caplog):
 def test_elections_that_nobody_wins(caplog):
     """So it is with them: a node that stands again and again says so once a minute, until there is a leader."""
     caplog.set_level(logging.INFO)
-    notice = LeaderNotice("a")
+    notice = LeaderChangeLog("a")
     for term in range(1, 3_601):
         notice.update(Role.CANDIDATE, term, None, float(term))
     assert len(caplog.records) == HOUR / OUTAGE

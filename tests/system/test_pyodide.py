@@ -9,7 +9,7 @@ from support.pyodide import run_in_pyodide
 pytestmark = pytest.mark.once
 
 GREETER = Path(__file__).parents[2] / "docs" / "examples" / "greeter"
-RUN = "anyio.run(main)"
+RUN = 'if __name__ == "__main__":\n    anyio.run(main)'
 
 IN_MEMORY = """
 from orbit_net.testing import ChannelFor

@@ -98,7 +98,7 @@ async def test_clients_that_say_nothing_do_not_hold_it():
         await silent.aclose()
 
 
-@pytest.mark.parametrize(("address", "text"), [("https://127.0.0.1:0", "plain text"), ("127.0.0.1", "is not one of")])
+@pytest.mark.parametrize(("address", "text"), [("https://127.0.0.1:0", "plaintext"), ("127.0.0.1", "is not one of")])
 async def test_addresses_that_cannot_be_served(address, text):
     """They are refused before anything is opened."""
     with pytest.raises(ConfigurationError, match=text):

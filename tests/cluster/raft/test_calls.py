@@ -190,7 +190,7 @@ async def test_a_server_with_tls(site):
         for tls in (None, site.for_client()):
             with pytest.raises(NetworkError):
                 await GrpcRaftTransport(NodeId("a"), known, tls=tls).send_vote_request(NODES[0], VOTE)
-        with pytest.raises(ConfigurationError, match="plain text"):
+        with pytest.raises(ConfigurationError, match="plaintext"):
             transport.update_node_address(NODES[1], f"http://{address}")
         assert callers == ["client-1"] * 2
         tasks.cancel_scope.cancel()

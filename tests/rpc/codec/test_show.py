@@ -19,7 +19,7 @@ def test_source_is_python_that_reads(capsys):
     ("name", "reason"),
     [
         ("nowhere.at.all:Message", "cannot be imported"),
-        ("orbit_net.proto.orbit.shared:Nothing", "has no 'Nothing'"),
+        ("orbit_net.proto.orbit.shared:Nothing", "has no attribute 'Nothing'"),
         ("orbit_net.errors:OrbitError", "not a message class"),
         ("", "cannot be imported"),
     ],

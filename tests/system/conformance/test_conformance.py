@@ -47,7 +47,7 @@ def test_valid_input_comes_back_in_the_requested_format() -> None:
 
 
 def test_invalid_input_is_a_parse_error() -> None:
-    assert "5 bytes are announced and 3 are left" in _ask(binary=b"\x0a\x05one")["parse_error"]
+    assert "the length is 5 bytes" in _ask(binary=b"\x0a\x05one")["parse_error"]
     assert "unknown field" in _ask(json='{"other": 1}')["parse_error"]
     assert _ask(json='{"other": 1}', category=3) == {"protobuf_payload": b""}
 

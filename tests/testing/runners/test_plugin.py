@@ -64,7 +64,9 @@ def test_it_loads_next_to_nothing(run):
     [before] = [line for line in printed.splitlines() if line.startswith("before:")]
     assert set(before.split()[1:]) == {
         "orbit_net",
+        "orbit_net._base",
         "orbit_net._base.lazy",
+        "orbit_net._base.log",
         "orbit_net._base.log.filter",
         "orbit_net._base.log.escape",
         "orbit_net.testing",
