@@ -34,6 +34,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Nothing of a package runs while it is installed; and where there is no registry, do not try for long.
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 NODE := tests/interop/node
+MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 ADAPTER := tests/interop/test_adapter.py
 TONIC := tests/interop/tonic
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic cargo
@@ -41,7 +42,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all slow interpreters coverage node-tools go-programs flaky stalls stress floods costs sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance docs build release lock clean
+.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance docs build release lock clean
 
 EVERYDAY := demo gen test lint types docs build clean
 describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
@@ -64,10 +65,14 @@ demos: demo
 test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
+test-all: test-ci ## run everything that make test leaves out
+	$(MAKE) -o dist/wheel mutants connect-conformance freethreaded
+	$(MAKE) -o dist/wheel interpreters TIER=slow
+
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
-test-all: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run everything that make test leaves out
+test-ci: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run the part of test-all that CI has time for
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors invocations pure-check demos
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors invocations pure-check demos TIER=quick
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -78,8 +83,8 @@ slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools g
 	diff .venv/quick-cases .venv-full/quick-cases
 
 # Their assertions are not rewritten, which is a tenth of the time: a failure tells more on the main interpreter.
-interpreters: .venv-full/installed ## run the unit tests on the other installed CPython versions
-	sh scripts/others.sh $(BIN)/python dist/*.whl -q $(SPREAD) --assert=plain $(UNIT)
+interpreters: .venv-full/installed ## run the unit tests on the other installed CPython versions: TIER=quick or slow
+	sh scripts/others.sh $(BIN)/python dist/*.whl -q $(SPREAD) --assert=plain $(UNIT) $(if $(TIER),--tier=$(TIER))
 
 coverage: .venv-full/frameworks .venv-full/integrations node-tools ## compare the branch coverage of the quick tier with that of all tests
 	sh scripts/coverage.sh $(BIN) $(SPREAD)
@@ -95,7 +100,10 @@ stalls: .venv-full/installed ## repeat each async test with clocks that jump by 
 stress: floods costs ## run the flood, overload and cost tests
 
 floods: .venv-full/installed
-	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec -m stress
+	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec $(addprefix --ignore=,$(MUTANTS)) -m stress
+
+mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
+	$(BIN)/pytest -q -n 2 --dist worksteal $(MUTANTS) -m stress
 
 # What is measured in CPU seconds runs alone: other work beside it makes the same work dearer.
 costs: .venv-full/installed
