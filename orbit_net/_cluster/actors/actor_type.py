@@ -113,15 +113,16 @@ def _ordered(invocation: Invocation, named: dict[str, Any]) -> list[Any]:
     signature = invocation.signature
     if signature is None:
         raise ConfigurationError(
-            f"the node of {invocation.reference} takes no named arguments, and the parameter order of "
-            f"{invocation.method} is not known; pass them by position, or use a proxy of the class"
+            f"cannot call {invocation.reference}.{invocation.method} with named arguments: its node accepts "
+            "only positional ones, and the parameter order is not known; pass them by position, or use a "
+            "proxy of the class"
         )
     bound = signature.bind(None, **named)
     given = [name for name in signature.parameters if name in bound.arguments]
     if signature.parameters[given[-1]].kind is inspect.Parameter.VAR_KEYWORD:
         raise ConfigurationError(
-            f"the node of {invocation.reference} takes no named arguments, and the **kwargs of {invocation.method} "
-            "cannot be passed by position"
+            f"cannot call {invocation.reference}.{invocation.method}: its node takes no named arguments, and "
+            "**kwargs cannot be passed by position"
         )
     bound.apply_defaults()
     # Fill in defaults only for gaps. Trailing ones are left to the receiver, whose class may be newer.
@@ -267,5 +268,5 @@ def _parameters(where: str, member: Callable[..., Any]) -> MethodParameters:
     try:
         method.signature.bind_partial(None)
     except TypeError:
-        raise ConfigurationError(f"{where} has no parameter for self") from None
+        raise ConfigurationError(f"the actor method {where} has no parameter for self") from None
     return method

@@ -149,7 +149,9 @@ class OrbitConnectionService(ConnectionServiceBase):
                 invocation = unwrapped(invocation)
             value: object = await self._invoke(InvocationConverter.to_proto(invocation))
             if not isinstance(value, str):
-                raise TypeError(f"invoke must return JSON as a str, not {type(value).__name__}")
+                raise TypeError(
+                    f"the invoke callback must return the actor's result as a JSON str, not {type(value).__name__}"
+                )
             received.answer(InvocationValue(value))
         except InvocationFailed as error:
             received.answer(refusal(error.reason))
@@ -170,5 +172,5 @@ def answer_about(node_id: NodeId, message: WireMessage, received: Received) -> N
     if not isinstance(message.content, (Failure, InfoResponse, InvocationFailure, InvocationValue)):
         received.answer(Failure("unsupported message type"))
         return
-    _log.debug("%s received a response without a request", node_id)
+    _log.debug("%s ignored a response on an actor invocation stream: it matches no request", node_id)
     received.answer(None)

@@ -111,7 +111,7 @@ class Handshake:
         elif isinstance(content, InfoRequest) and self._mode == "tried":
             self._note(strange=True)
         else:
-            raise ConnectError(f"{self._peer or self._target} did not identify itself")
+            raise ConnectError(f"node handshake failed: {self._peer or self._target} did not identify itself")
 
     def _check(self, info: InfoResponse) -> None:
         if self._peer is not None and info.node_id != self._peer:

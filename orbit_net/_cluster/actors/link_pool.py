@@ -67,7 +67,7 @@ class LinkPool:
         if link is not None and link.target == target:
             return link
         if self._closed or self._tasks is None:
-            raise ConnectionLost("the node is not running")
+            raise ConnectionLost("cannot connect to another node: this node is not running")
         channels = self.channels
         new = Link(
             self._source,

@@ -102,7 +102,7 @@ class MemberGate:
             reason = security.authorize(what)
         except BaseException as error:  # noqa: BLE001 - a user's hook may raise anything
             reraise_fatal(error)
-            _log.error("the authorize hook failed on %s", shown(what), exc_info=True)
+            _log.error("the ClusterSecurity.authorize hook failed on %s", shown(what), exc_info=True)
             reason = f"authorize failed with {type(error).__name__}"
         if reason is not None:
             self._refusals.note(peer, reason)

@@ -86,7 +86,9 @@ class Invocation:
 
     def __post_init__(self) -> None:
         if len(self.callers) > MAX_CALLERS:
-            raise ConfigurationError(f"the call chain has {len(self.callers)} actors; the limit is {MAX_CALLERS}")
+            raise ConfigurationError(
+                f"the chain of nested actor calls has {len(self.callers)} actors; the limit is {MAX_CALLERS}"
+            )
         if len(self.declined) > MAX_DECLINED:
             raise ConfigurationError(f"{len(self.declined)} nodes declined the invocation; the limit is {MAX_DECLINED}")
         if not self.method:

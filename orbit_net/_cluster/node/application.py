@@ -93,7 +93,9 @@ def _call_factory(application: Any, config: NodeConfig | None) -> Any:
     wanted = [one for one in parameters if one.default is one.empty and one.kind in positional]
     if len(wanted) > (config is not None):
         needs = "a node configuration" if config is None else "more arguments than the node configuration"
-        raise ConfigurationError(f"{application.__qualname__} cannot be called: it needs {needs}")
+        raise ConfigurationError(
+            f"the application factory {application.__qualname__} cannot be called: it needs {needs}"
+        )
     made = application(config) if wanted else application()
     if inspect.iscoroutine(made):
         made.close()

@@ -139,7 +139,11 @@ def _unless_in_use(literal: str, meant: str) -> str:
     """Return the path that is ``meant``, unless the ``literal`` one exists: earlier releases stored data there."""
     if literal == meant or not os.path.exists(literal):
         return meant
-    _log.warning("using the path %r literally, because it exists; move it to %r if that was meant", literal, meant)
+    _log.warning(
+        "the configured path %r exists as written, and is used as it is; move it to %r if that was meant",
+        literal,
+        meant,
+    )
     return literal
 
 

@@ -61,8 +61,8 @@ class RaftConfig:
         # leaders, and one without a range would cause split votes.
         if not 0 < self.tick <= self.heartbeat_interval < low < high:
             raise ConfigurationError(
-                f"tick {self.tick:g}, heartbeat_interval {self.heartbeat_interval:g} and election_timeout "
-                f"{low:g}–{high:g} must be in increasing order"
+                f"invalid RaftConfig: tick {self.tick:g}, heartbeat_interval {self.heartbeat_interval:g} and "
+                f"election_timeout {low:g}–{high:g} must be in increasing order"
             )
         wholes(self, "snapshot_threshold", "max_snapshot")
         given: Any = self.trusted

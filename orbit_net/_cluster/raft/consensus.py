@@ -340,7 +340,7 @@ class RaftConsensus(Openable):
 
         def learner_step(now: Membership) -> Membership:
             if name in now.voters:
-                raise ProposalDropped(f"{node_id} is already a voter")
+                raise ProposalDropped(f"cannot add {node_id} to the Raft cluster: it is already a voter")
             return now.with_learner(name, address)
 
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
@@ -380,7 +380,7 @@ class RaftConsensus(Openable):
 
         def without(now: Membership) -> Membership:
             if name not in now.members:
-                raise ProposalDropped(f"{node_id} is not a member")
+                raise ProposalDropped(f"cannot remove {node_id}: it is not a member of the Raft cluster")
             return now.without(name)
 
         return await self._change(self._running(), without, NodeLeave(node_id), timeout)
@@ -443,7 +443,7 @@ class RaftConsensus(Openable):
 
     def _started(self) -> Driver:
         if self._driver is None:
-            raise ConfigurationError("the node was not started: await consensus.start(transport) first")
+            raise ConfigurationError("the Raft node was not started: await consensus.start(transport) first")
         return self._driver
 
     def _here(self) -> Driver:

@@ -146,7 +146,10 @@ def append_from_proto(message: AppendEntriesRequestProto, target: str) -> Append
     term = 0
     for place, entry in enumerate(entries, message.prev_log_index + 1):
         if entry.index != place or not term <= entry.term <= message.term:
-            raise DecodeError(f"got entry {entry.index} of term {entry.term}, expected {place} of term {term} or later")
+            raise DecodeError(
+                f"invalid AppendEntries request: got entry {entry.index} of term {entry.term}, expected {place} "
+                f"of term {term} to {message.term}"
+            )
         term = entry.term
     return AppendEntriesRequest(
         message.term,
@@ -214,7 +217,7 @@ def snapshot_from_proto(head: SnapshotChunkProto, target: str) -> InstallSnapsho
     """Decode the header chunk of a snapshot, without data. Raises :class:`DecodeError` if it is invalid."""
     membership = decode_membership(head.membership)
     if membership is None:
-        raise DecodeError("the snapshot has no membership")
+        raise DecodeError("the received Raft snapshot has no membership")
     if not (0 < head.last_index < HIGHEST and head.last_term <= head.term):
         raise DecodeError(f"invalid snapshot in term {head.term}: last index {head.last_index}, term {head.last_term}")
     snapshot = Snapshot(head.last_index, head.last_term, membership)
@@ -236,7 +239,9 @@ def message_to_proto(message: Message) -> PeerMessageProto:
             order = TimeoutNowProto(term=message.term, leader_id=message.sender, successor=message.successor)
             return PeerMessageProto(timeout_now=order)
         case InstallSnapshot():
-            raise DecodeError("snapshots are sent by InstallSnapshot, not over Exchange")
+            raise DecodeError(
+                "a Raft snapshot cannot be sent on the Exchange message stream: it needs the InstallSnapshot RPC"
+            )
 
 
 def message_from_proto(message: PeerMessageProto, target: str) -> Message:

@@ -206,7 +206,9 @@ class GrpcRaftTransport(Openable):
     async def run(self, receiver: Receiver, *, task_status: TaskStatus[None] = TASK_STATUS_IGNORED) -> None:
         """Run the peer connections until cancelled. Raises :class:`ConfigurationError` if already running."""
         if self._tasks is not None:
-            raise ConfigurationError("a transport can serve only one RaftConsensus; create another")
+            raise ConfigurationError(
+                "this Raft transport is already in use by another RaftConsensus; create one transport for each"
+            )
         self._join(getattr(receiver, "recognition", None))
         async with AsyncExitStack() as stack:
             # If the user has opened the transport, the user also closes it.
@@ -221,11 +223,13 @@ class GrpcRaftTransport(Openable):
             return
         if self._security is not None:
             raise ConfigurationError(
-                "the transport and its RaftConsensus differ in security; pass it to the latter only"
+                "the Raft transport and its RaftConsensus have different security settings; pass security= only "
+                "to RaftConsensus"
             )
         if self._calls is not None:
             raise ConfigurationError(
-                "the transport is already open without security; pass it that of the RaftConsensus"
+                "the Raft transport is already open without security; create it with the same security= as its "
+                "RaftConsensus"
             )
         self._apply_security(recognition.security)
         for address in self._addresses.values():
@@ -330,7 +334,7 @@ class GrpcRaftTransport(Openable):
                 self._heartbeat_log.reset()
             else:
                 level, extra = self._heartbeat_log.level(anyio.current_time()), {"node": str(self.node_id)}
-                _log.log(level, "%s: heartbeat failed for all %d nodes", self.node_id, len(asked), extra=extra)
+                _log.log(level, "%s: Raft heartbeat failed for all %d nodes", self.node_id, len(asked), extra=extra)
         return answers
 
     async def _ask(self, target: NodeId, call: Callable[[RaftConsensusStub], Awaitable[T]]) -> T:

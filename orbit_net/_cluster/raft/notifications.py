@@ -123,7 +123,8 @@ class EligibilityLog:
         affected = promises.newcomers & membership.voters
         if affected - self._announced:
             _log.warning(
-                "%s: these members started with an empty log: %s; %s. Until then, %d of %s must be up, or all members",
+                "%s: these members started with an empty log: %s; %s. Until then, a quorum needs %d of %s, or "
+                "else all members",
                 self._name,
                 ", ".join(sorted(affected)),
                 _NEW,

@@ -242,7 +242,7 @@ class RaftPeer:
 
     def _check(self, answer: Message) -> Message:
         if answer.sender != self.peer:  # the address now belongs to another node, or the peer is forging responses
-            raise DecodeError(f"expected a response from {self.peer}, got one from {answer.sender}")
+            raise DecodeError(f"expected a Raft response from {self.peer}, got one from {answer.sender}")
         return answer
 
     async def _watch(self) -> None:

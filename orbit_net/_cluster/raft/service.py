@@ -213,7 +213,9 @@ async def start_raft_server(
     """
     if config is not None:
         if settings is not None:
-            raise ConfigurationError("pass config or settings, not both; see ServerSettings.matching(config)")
+            raise ConfigurationError(
+                "the Raft server takes config or settings, not both; see ServerSettings.matching(config)"
+            )
         settings = ServerSettings.matching(config)
     security = consensus.recognition.security
     if security is not None and security.secret is not None and security.service not in services:

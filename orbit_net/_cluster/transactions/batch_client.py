@@ -121,7 +121,7 @@ class Exchange:
             async with stub.exchange() as stream:
                 await stream.send_message(ExchangeRequestsProto(sender_node_id=self._sender))
                 if await stream.recv_message() is None:
-                    raise ConnectionLost("the transaction exchange stream ended during its handshake")
+                    raise ConnectionLost("the stream for batched transaction messages ended during its handshake")
                 self._open = True
                 await self._serve(stream, wanted)
         except OrbitError as error:
@@ -178,7 +178,7 @@ class Exchange:
         if pending_request is not None:
             pending_request.take(answer)
         elif not 0 < number <= self._number:
-            raise DecodeError(f"ExchangeAnswersProto: unknown request number {number}")
+            raise DecodeError(f"a batch of transaction responses has the unknown request number {number}")
         # Otherwise the request has already timed out.
 
     # --- timeouts --------------------------------------------------------------------------------
@@ -206,7 +206,9 @@ class Exchange:
             if self._pending or self._number != last:
                 used, last = now, self._number
             if self._pending and now - self._heard > self._silence:
-                raise ConnectionLost(f"no response on the transaction exchange for {self._silence:g} s")
+                raise ConnectionLost(
+                    f"no response on the stream for batched transaction messages for {self._silence:g} s"
+                )
             if now - opened > _MAX_AGE or now - used > _IDLE or not await wanted():
                 self._open = False
 
@@ -404,7 +406,9 @@ class PostedBroadcast:
     ) -> dict[AddressableReference, Delivery]:
         try:
             if len(answer.results) != len(targets):
-                raise DecodeError(f"ExchangeAnswerProto.results: {len(answer.results)} for {len(targets)} targets")
+                raise DecodeError(
+                    f"a batched transaction response has {len(answer.results)} results for {len(targets)} target actors"
+                )
             return {
                 target: delivery_of(result, TargetConverter.to_proto(target), self._message)
                 for target, result in zip(self._in_order(targets), answer.results, strict=True)
@@ -517,7 +521,7 @@ class ExchangePool:
             error = contained(raised, node, _log)
             if not error.retryable or error is not raised:
                 pause = _REFUSED
-            _log.debug("the transaction exchange with %s ended: %s", node, error)
+            _log.debug("the stream for batched transaction messages to %s ended: %s", node, error)
         finally:
             del self._open[node]
             self._again[node] = anyio.current_time() + pause

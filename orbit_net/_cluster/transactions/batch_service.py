@@ -241,7 +241,7 @@ class _Session:
             self._refuse(request.number, Status.DEADLINE_EXCEEDED, "Deadline exceeded")
         except BaseException as error:  # noqa: BLE001 - as in a unary call, the details stay in the log
             reraise_fatal(error)
-            _log.error("a transaction exchange request failed", exc_info=True)
+            _log.error("processing a batched transaction request failed", exc_info=True)
             self._refuse(request.number, Status.UNKNOWN, "Internal error")
         else:
             self._respond(request.number, response.results)

@@ -167,7 +167,9 @@ class Waiter:
             raise self.error or TransactionInDoubt(f"the outcome of {self.identity} is unknown")
         # A heuristic failure: some participants committed and one never will. It is neither success nor retryable.
         if state.kind is StateKind.FAILED:
-            raise TransactionError(f"the transaction {self.identity} is {state}")
+            raise TransactionError(
+                f"the transaction {self.identity} was not committed on every participant: it is {state}"
+            )
         # COMMITTING is a success too: the decision is durable, and the remaining participants will get it.
         if not state.kind.commits:
             raise TransactionAborted(state.details or "no reason given", retryable=self.retryable)
@@ -565,7 +567,7 @@ class TransactionCoordinator(Openable):
         self._check()
         answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
         if not isinstance(answer, ActorState):
-            raise TransactionRefused(f"the actor {actor} did not return its state")
+            raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
         await self.add_operation(transaction_id, reading(str(uuid4()), actor, answer.state))
         return read_json(answer.state)
 
@@ -586,7 +588,7 @@ class TransactionCoordinator(Openable):
             states = transaction.states
         for actor in wanted:
             if actor not in states:
-                raise TransactionRefused(f"the actor {actor} did not return its state")
+                raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
         return {actor: read_json(states[actor]) for actor in wanted}
 
     def _abort_if_undecided(self, transaction_id: TransactionId, reason: str) -> None:

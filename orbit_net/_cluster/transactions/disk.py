@@ -113,7 +113,10 @@ class _DiskRecords:
         migration, database = Migration(self._log.path, self._files), self._database
         if database is None:
             if migration.started:
-                raise StorageError(f"{self._log.path} has an unfinished migration: open it by the path that started it")
+                raise StorageError(
+                    f"the transaction log {self._log.path} has an unfinished migration from SQLite: open it by the "
+                    "path that started it"
+                )
             return
 
         def find() -> list[str]:

@@ -86,7 +86,10 @@ def _read_rows(path: Path, tables: Tables) -> list[tuple[str, tuple[Any, ...]]]:
             if not version and not found:
                 return []  # its writer stopped before it had created the tables
             if version != _VERSION or not found.issuperset(tables):
-                raise StorageError(f"{path} is not recognised as a log with the tables {', '.join(tables)}")
+                raise StorageError(
+                    f"{path} is not recognised as a log of transactions: expected an SQLite database with the tables "
+                    f"{', '.join(tables)}"
+                )
             return [(table, row) for table in tables for row in database.execute(f"SELECT * FROM {table}")]
     except sqlite3.Error as error:
         code = getattr(error, "sqlite_errorname", "")

@@ -92,7 +92,9 @@ class GrpcTransactionMessageSender(Openable):
         options = {"balancing": balancing, "tls": tls, "interceptors": interceptors or None, "security": security}
         for name, value in {"config": config, **options}.items():
             if pool is not None and value is not None:
-                raise ConfigurationError(f"pass {name} or a pool, not both: the pool has its own")
+                raise ConfigurationError(
+                    f"GrpcTransactionMessageSender takes {name} or a pool, not both: configure the pool instead"
+                )
         self.node_id = node_id
         self.resolver = resolver
         self._lookup = Lookup(resolver)

@@ -126,9 +126,9 @@ class Journal(Generic[Record]):
 
     def _check(self) -> None:
         if self.failure is not None:
-            raise StorageError(f"{self._log!r} has failed: {self.failure}") from self.failure
+            raise StorageError(f"the transaction log {self._log!r} has failed: {self.failure}") from self.failure
         if self._closed:
-            raise StorageError(f"{self._log!r} is closed")
+            raise StorageError(f"the transaction log {self._log!r} is closed")
 
     def _written(self, write: Callable[[], None]) -> bool:
         """Run a write and return whether it succeeded. A failure stops the journal."""

@@ -362,7 +362,8 @@ class DurableParticipants(Openable):
         elif isinstance(order, Commit) and self._core.status(actor, order.transaction_id) is None:
             # The vote may be in a log that comes back. A refusal would make the coordinator drop its decision.
             raise InvocationFailed(
-                f"{self.node_id} cannot commit {order.transaction_id}: its participant log is not verified"
+                f"{self.node_id} cannot commit {order.transaction_id} yet: it has no vote for it, and its "
+                "participant log is not verified as the one that the cluster expects"
             )
 
     @property
@@ -392,7 +393,10 @@ class DurableParticipants(Openable):
             reply = await self._ask(self._sender, transaction_id.coordinator, QueryStatus(transaction_id))
         if isinstance(reply, StatusResponse) and reply.state.kind is not StateKind.UNKNOWN:
             self._on_status(reply)
-            raise TransactionRefused(f"the coordinator of {transaction_id} reports: {reply.state}")
+            raise TransactionRefused(
+                f"the outcome of {transaction_id} was not forced, because its coordinator responded and reports: "
+                f"{reply.state}"
+            )
         if transaction_id not in self._core.doubtful:  # it finished in the meantime
             raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
         kind = StateKind.COMMITTED if commit else StateKind.ABORTED
@@ -400,7 +404,13 @@ class DurableParticipants(Openable):
         # Persist an abort too: after a crash, no coordinator would repeat it.
         self._driver.do(replace(step, records=step.records + step.lazy, lazy=()))
         await self._driver.sync()
-        _log.warning("transaction %s is %s on %s: %s", transaction_id, kind.name, self.node_id, reason)
+        _log.warning(
+            "in-doubt transaction %s was forced to %s on %s without its coordinator (heuristic decision): %s",
+            transaction_id,
+            kind.name,
+            self.node_id,
+            reason,
+        )
 
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""

@@ -49,7 +49,9 @@ def deliveries_of(
     number = len(targets)
     if response.results:
         if len(response.results) != number:
-            raise DecodeError(f"BroadcastMessageResponse.results: {len(response.results)} for {number} targets")
+            raise DecodeError(
+                f"a transaction broadcast response has {len(response.results)} results for {number} target actors"
+            )
         return [delivery_of(result, target, message) for result, target in zip(response.results, targets, strict=True)]
     if not response.failed_sends:
         return [Delivery()] * number

@@ -304,7 +304,10 @@ class TransactionService(TransactionServiceBase):
                     )
                 return ActorState(identity, _checked_type(await participant.read(), str))
             case ActorState():
-                raise TransactionRefused(f"{target} received an unrequested ActorState")
+                raise TransactionRefused(
+                    f"{target} rejected a transaction message: it is the response to a transactional read, not a "
+                    "request"
+                )
             case StatusResponse(state=state):
                 return await self._on_status(target, identity, state)
 
@@ -333,7 +336,10 @@ class TransactionService(TransactionServiceBase):
         # A query does not identify its actor, so respond to all participants, which is harmless.
         report = None if self.coordinator is None else self.coordinator.report(reply.transaction_id)
         if report is None:
-            raise TransactionRefused(f"{reply.transaction_id} is {reply.state}, and its participants are unknown")
+            raise TransactionRefused(
+                f"cannot send the status of transaction {reply.transaction_id} ({reply.state}): its participants "
+                "are unknown"
+            )
         await self._sender.broadcast_message(report.participants.values(), reply)
 
     async def _send_to_coordinator(
@@ -379,5 +385,5 @@ async def _acknowledged(identity: TransactionId, target: AddressableReference, o
 def _checked_type(given: Any, kind: type[T]) -> T:
     """Return a participant's result. Raises :class:`TypeError` if it has the wrong type."""
     if not isinstance(given, kind):
-        raise TypeError(f"the participant must return {kind.__name__}, not {type(given).__name__}")
+        raise TypeError(f"the transaction participant must return {kind.__name__}, not {type(given).__name__}")
     return given

@@ -49,7 +49,7 @@ class LogDirectory:
         try:
             self._lock = self._files.lock(self.path / "lock")
         except BlockingIOError as error:
-            raise StorageError("it is in use by another process") from error
+            raise StorageError("the log directory is in use by another process") from error
 
     def check_lock(self) -> None:
         """Raise :class:`StorageError` if the lock is no longer held.

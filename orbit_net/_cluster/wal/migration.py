@@ -100,4 +100,8 @@ class Migration:
 
 def warn_of_unused(original: Path, directory: Path) -> None:
     """Log that a file of format 1 is ignored: a release without the migration has started a new log beside it."""
-    _log.warning("%s has format 1 and is not migrated, because %s already holds newer data", original, directory)
+    _log.warning(
+        "ignoring %s, a log in the old storage format 1: it is not migrated, because %s already holds newer data",
+        original,
+        directory,
+    )

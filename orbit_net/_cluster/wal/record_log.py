@@ -171,7 +171,7 @@ class RecordLog:
 
     def _open_segment(self) -> Segment:
         if self._segment is None:
-            raise StorageError("it is closed")
+            raise StorageError("the write-ahead log is closed")
         self._directory.check_lock()
         return self._segment
 

@@ -24,7 +24,9 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
     for info in manifest.segments:
         path = directory.path / segment_name(info.file)
         if (info.first, info.checksum) != (number + 1, checksum):
-            raise StorageDamaged(f"{path} starts with write {info.first}, but the previous segment ends with {number}")
+            raise StorageDamaged(
+                f"the log segment {path} starts with write {info.first}, but the previous segment ends with {number}"
+            )
         data, size = directory.read(path.name), 0
         while size < len(data):
             batch = read_batch(data, size, number + 1, checksum)

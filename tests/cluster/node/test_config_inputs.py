@@ -113,7 +113,7 @@ def test_a_tilde_is_the_home_folder(load, tmp_path):
 def test_a_data_folder_that_an_earlier_release_created_stays_in_use(literal, text, variables, load, tmp_path, caplog):
     (tmp_path / literal).mkdir(parents=True)
     assert (tmp_path / literal).samefile(load(text, **variables).folder)
-    assert "because it exists" in caplog.text
+    assert "exists as written" in caplog.text
 
 
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])

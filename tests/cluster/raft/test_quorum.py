@@ -90,7 +90,7 @@ def test_single_steps():
     assert now.towards(voter) == voter
     assert voter.without("d") == now
     assert dict(voter.moved("d", "there:1").addresses) == {**dict(voter.addresses), "d": "there:1"}
-    with pytest.raises(ProposalDropped, match="e is not a member"):
+    with pytest.raises(ProposalDropped, match="e: it is not a member"):
         voter.moved("e", "there:1")
     assert voter.towards(now) == now
     assert voter.members == frozenset("abcd")

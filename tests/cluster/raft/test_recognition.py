@@ -277,8 +277,8 @@ async def test_one_security_for_a_node():
         with pytest.raises(ConfigurationError, match="security is 5"):
             make(node, {}, security=5)
     for ours, theirs, text in (
-        (None, {"security": security}, "differ in security"),
-        (ClusterSecurity(), {"security": security}, "differ in security"),
+        (None, {"security": security}, "different security"),
+        (ClusterSecurity(), {"security": security}, "different security"),
         (security, {"tls": TlsConfig()}, "not both"),
     ):
         async with RaftConsensus(node, [node], security=ours) as consensus:

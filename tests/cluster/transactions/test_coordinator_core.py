@@ -323,7 +323,7 @@ def test_orders_that_cannot_be():
 def test_two_names_of_one_text():
     """42 and "42" cannot be told apart in a transaction."""
     core, identity, _ = begun(AddressableReference("Account", Int64Key(42)), commit=False)
-    with pytest.raises(TransactionRefused, match="the same in a transaction: both are '42'"):
+    with pytest.raises(TransactionRefused, match=r"the same in a transaction.*: both are '42'"):
         core.add_operation(identity, TransactionOperation("1", AddressableReference("Account", StringKey("42")), "add"))
 
 

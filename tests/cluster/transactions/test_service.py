@@ -473,4 +473,4 @@ async def test_reading():
     service = serving((A, Readable()), (B, Recorder()))
     assert reply_of(await service.send_transaction_message(request(Read(ID)))) == ActorState(ID, '{"x":1}')
     assert "cannot be read" in (await service.send_transaction_message(request(Read(ID), B))).error_message
-    assert "unrequested" in (await service.send_transaction_message(request(ActorState(ID, "1")))).error_message
+    assert "not a request" in (await service.send_transaction_message(request(ActorState(ID, "1")))).error_message

@@ -148,7 +148,7 @@ def flip(path):
         ("log-000000000004", flip, "record at byte 0"),
         ("log-000000000003", Path.unlink, "a segment is missing"),
         ("snapshot", Path.unlink, "are missing"),
-        ("state", Path.unlink, "its state is older"),
+        ("state", Path.unlink, "current term is lower"),
     ],
 )
 def test_damaged_raft_originals_are_left_unchanged_even_with_replace_damaged(old, name, spoil, reason):
@@ -256,7 +256,7 @@ def test_newer_data_is_not_replaced_by_format_1(old, tmp_path, caplog, part, nam
     expected = read(tmp_path / part)
     unused = Path(shutil.copy(old / name, tmp_path / part))
     assert read(tmp_path / part) == expected
-    assert f"{unused} has format 1 and is not migrated" in caplog.text
+    assert f"ignoring {unused}, a log in the old storage format 1" in caplog.text
     assert unused.read_bytes() == (old / name).read_bytes()
 
 

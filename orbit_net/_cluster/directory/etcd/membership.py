@@ -186,8 +186,9 @@ class Membership:
     def _warn_of_clock_jump(self, step: float) -> None:
         if step:
             _log.warning(
-                "the wall clock on %s jumped by %+.0f s, or the machine was suspended. Leases do not use that clock, "
-                "but do not age during a suspend: make actor stores check current_invocation().fence, and check NTP",
+                "the wall clock on %s jumped by %+.0f s, or the machine was suspended. A clock jump does not "
+                "affect the node's lease, but after a suspend its actors may already run elsewhere: make actor "
+                "stores check the fencing token, current_invocation().fence, and check NTP",
                 self.node.id,
                 step,
             )

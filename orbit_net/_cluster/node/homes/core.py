@@ -294,8 +294,9 @@ def merge_states(
         possible = shards_of(actor, shards)
         if possible & ours and possible & theirs:
             raise TransactionRefused(
-                f"{actor} has a state in shard {names(possible & ours)} and another in shard {names(possible & theirs)}"
-                ", because its key was used both as a number and as text: put these shards on different nodes"
+                f"cannot merge transactional state: {actor} has a state in shard {names(possible & ours)} and "
+                f"another in shard {names(possible & theirs)}, because its key was used both as a number and as "
+                "text: put these shards on different nodes"
             )
         if possible & ours:
             del merged[actor]

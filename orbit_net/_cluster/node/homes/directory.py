@@ -369,7 +369,7 @@ class HomeDirectory:
         if not local:
             homes = self._view.homes
             found = names({homes[shard].node for shard in shards_of(actor, homes)})
-            raise _retryable(f"{actor} is stored on {found}, not on {self.node_id.key}")
+            raise _retryable(f"the transactional state of {actor} is stored on {found}, not on {self.node_id.key}")
 
     @contextmanager
     def holding(self) -> Iterator[None]:

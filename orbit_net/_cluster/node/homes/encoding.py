@@ -33,14 +33,14 @@ def view_to_proto(view: View) -> HomesView:
 def view_from_proto(message: HomesView | None) -> View:
     """Return the view in a message. Raises :class:`DecodeError`."""
     if message is None or not message.homes:
-        raise DecodeError("HomesView.homes is empty")
+        raise DecodeError("invalid shard map of transactional state: HomesView.homes is empty")
     try:
         homes = {
             NodeId.parse(one.shard): Home(NodeId.parse(one.node), one.log_id, one.version) for one in message.homes
         }
         return View(NodeId.parse(message.node), homes, message.origin, message.recorded, message.fresh, message.used)
     except ConfigurationError as error:
-        raise DecodeError(f"HomesView has an invalid name: {error}") from error
+        raise DecodeError(f"invalid node name in the shard map of transactional state: {error}") from error
 
 
 def rechunk(pieces: Iterable[bytes]) -> Iterator[bytes]:

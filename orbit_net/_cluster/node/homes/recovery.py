@@ -80,7 +80,7 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
 
 def _folder(config: NodeConfig) -> Path:
     if config.folder is None:
-        raise ConfigurationError("node.data must name a folder")
+        raise ConfigurationError("cannot restore or recover a node without a data folder: set node.data")
     check_folder(Path(config.folder), NODE)
     return Path(config.folder)
 
@@ -91,7 +91,10 @@ def _check_restorable(backup: Backup, config: NodeConfig, folder: Path) -> None:
     if backup.raft is not None and not config.has_raft:
         raise ConfigurationError("the backup has Raft's state, but this node has no Raft: set node.raft = true")
     if backup.raft is not None and backup.keyspace is None and config.directory.kind == "raft":
-        raise ConfigurationError("the backup has a program's own state machine, so directory.kind cannot be 'raft'")
+        raise ConfigurationError(
+            "cannot restore the backup with directory.kind = 'raft': it holds a program's own state machine, "
+            "not the built-in key-value store"
+        )
 
 
 def _assign(sections: Sequence[Section], nodes: Sequence[NodeId]) -> dict[NodeId, list[Section]]:
@@ -142,12 +145,18 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
     """
     folder = _folder(config) / "raft"
     if not names_in(folder, LocalFiles()):
-        raise StorageError(f"{folder} holds no Raft log: run this on a surviving node, with its node.data")
+        raise StorageError(
+            f"cannot force a new Raft cluster: {folder} holds no Raft log; use the configuration and "
+            "node.data folder of a surviving member"
+        )
     with closing(DurableStorage(folder)) as storage:
         stored = storage.load()
         log = RaftLog(stored.snapshot, stored.entries)
         if not log.last_index:
-            raise StorageError(f"the Raft log in {folder} is empty: run this on a surviving node, with its node.data")
+            raise StorageError(
+                f"cannot force a new Raft cluster: the Raft log in {folder} is empty; use the configuration and "
+                "node.data folder of a surviving member"
+            )
         term = stored.hard_state.term + 1
         members = replace(Membership.of([str(config.node_id)]), cluster=1 + randbits(63))
         keyspace = _replayed(stored.snapshot, log.slice(stored.snapshot.index + 1, log.last_index))

@@ -148,7 +148,7 @@ class HomesService(HomesServiceBase):
             )
         if not core.record.homes or core.views.get(target) is None:
             raise ClusterError(
-                "the locations of transactional state are not recorded yet: "
+                "cannot move transactional state: the cluster has not recorded yet which node stores each shard; "
                 "start and upgrade all nodes in [peers] first"
             )
         async with self._receiving:  # shards that arrived after the export would move without their states
@@ -204,7 +204,10 @@ class HomesService(HomesServiceBase):
         with _statuses():
             source = self._sender((await anext(requests, StatePart())).view)
             if source.node not in homes.addresses:
-                raise ClusterError(f"{source.node.key} is missing from [peers] of {homes.node_id.key}")
+                raise ClusterError(
+                    f"cannot take over transactional state: {source.node.key} is missing from [peers] of "
+                    f"{homes.node_id.key}"
+                )
             stored = await to_thread.run_sync(decode_states, [part.records async for part in requests])
             async with self._receiving:
                 await homes.receive(source)
@@ -223,7 +226,9 @@ class HomesService(HomesServiceBase):
                 or "the locations of transactional state are not recorded yet: start all nodes in [peers] first"
             )
         if core.record.target is not None:
-            raise ClusterError(f"{name} is moving its own transactional state to {core.record.target.key}")
+            raise ClusterError(
+                f"cannot move transactional state to {name}: it is moving its own to {core.record.target.key}"
+            )
         if core.retired:
             raise TransactionRefused(
                 f"node {name} was removed from the cluster earlier: "
@@ -255,8 +260,8 @@ class HomesService(HomesServiceBase):
                         await self._check_verified()
                     if await homes.exchange(node):
                         raise ClusterError(
-                            f"cannot declare the state of {node.key} lost here, as it is running: "
-                            "run 'orbit-net members accept-loss' against it"
+                            f"cannot declare the transactional state of {node.key} lost from another node while it is "
+                            "running: run 'orbit-net members accept-loss' against it"
                         )
                 shards = core.lost if node == homes.node_id else core.view.shards_on(node)
                 if not shards:

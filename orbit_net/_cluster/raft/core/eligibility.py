@@ -78,6 +78,8 @@ class QuorumEligibility:
         """Raise :class:`ProposalDropped` if logless members make it impossible to commit."""
         if not self.possible(membership):
             names = ", ".join(sorted(self.logless & membership.members))
-            raise ProposalDropped(f"no majority of the members persists a log; members without one: {names}")
+            raise ProposalDropped(
+                f"Raft cannot commit: no majority of the members persists a log; members without one: {names}"
+            )
         if leader in self.logless:
-            raise ProposalDropped(f"the leader {leader} persists no log")
+            raise ProposalDropped(f"Raft cannot commit: the leader {leader} persists no log")

@@ -89,7 +89,7 @@ class Membership:
     def moved(self, node: str, address: str) -> Membership:
         """Return a membership with a new address for ``node``. Raises :class:`ProposalDropped` for a non-member."""
         if node not in self.members:
-            raise ProposalDropped(f"{node} is not a member")
+            raise ProposalDropped(f"cannot change the address of {node}: it is not a member of the Raft cluster")
         return Membership.of(self.voters, self.learners, {**dict(self.addresses), node: address})
 
     def without(self, node: str) -> Membership:

@@ -240,9 +240,13 @@ class RaftCore:
         self._require_leader(writes=True)
         size = len(command)
         if not 0 < size <= self.config.max_bytes:
-            raise ProposalDropped(f"the command has {size} bytes; 1 to {self.config.max_bytes} are allowed")
+            raise ProposalDropped(
+                f"the proposed Raft command has {size} bytes; 1 to {self.config.max_bytes} are allowed"
+            )
         if self._uncommitted + size > self.config.max_uncommitted:
-            raise ProposalDropped(f"too much uncommitted data ({self._uncommitted} bytes); try again later")
+            raise ProposalDropped(
+                f"the Raft leader has too much uncommitted data ({self._uncommitted} bytes); try again later"
+            )
         self._uncommitted += size
         return self._append(command, None, timestamp, context)
 

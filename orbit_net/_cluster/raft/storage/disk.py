@@ -84,7 +84,7 @@ class DurableStorage:
         if sync is not None:
             warn_deprecated("DurableStorage(sync=)", "files=")
             if files is not None:
-                raise ConfigurationError("DurableStorage takes sync or files, not both")
+                raise ConfigurationError("DurableStorage takes the argument sync= or files=, not both")
             files = CustomSyncFiles(sync)
         self._replace_damaged = replace_damaged
         self._files = files or LocalFiles()

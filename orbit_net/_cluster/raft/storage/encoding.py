@@ -48,7 +48,7 @@ def decode_membership(data: bytes) -> Membership | None:
         return None
     try:
         if len(data) > _MAX_BYTES:
-            raise ValueError(f"{len(data)} bytes are too many")
+            raise ValueError(f"the encoded membership has {len(data)} bytes; the limit is {_MAX_BYTES}")
         return _membership(read_json(data))
     except (ValueError, TypeError, AttributeError) as error:
         raise DecodeError(f"invalid membership {data[:100]!r}: {str(error)[:200]}") from error
@@ -69,7 +69,7 @@ def _membership(fields: dict[str, Any]) -> Membership:
         cluster,
     )
     if not membership.voters:
-        raise ValueError("there is no voter")
+        raise ValueError("the membership has no voter")
     if len(membership.members | addresses.keys()) > _MAX_MEMBERS:
         raise ValueError(f"there are more than {_MAX_MEMBERS} members")
     return membership
@@ -129,12 +129,12 @@ def decode_entries(data: bytes) -> list[Entry]:
     at = 0
     while at < len(data):
         if len(data) - at < _HEAD.size:
-            raise DecodeError(f"truncated entry header at byte {at} of {len(data)}")
+            raise DecodeError(f"truncated Raft log entry header at byte {at} of {len(data)}")
         index, term, timestamp, commands, memberships = _HEAD.unpack_from(data, at)
         middle = at + _HEAD.size + commands
         at = middle + memberships
         if at > len(data):
-            raise DecodeError(f"entry {index} is truncated at byte {len(data)}")
+            raise DecodeError(f"Raft log entry {index} is truncated at byte {len(data)}")
         command = bytes(data[middle - commands : middle])
         membership = decode_membership(data[middle:at]) if memberships else None
         entries.append(Entry(term, index, command, membership, timestamp))

@@ -70,7 +70,7 @@ def read_format1(folder: Path, files: Files) -> Recovered:
             snapshot = Snapshot(fields["index"], fields["term"], membership, pieces)
         entries = _read_entries(directory, list(filter(_SEGMENT.fullmatch, names)))
     if entries and entries[-1].term > hard_state.term:
-        raise _damaged(folder, f"it has entries of term {entries[-1].term}, but its state is older")
+        raise _damaged(folder, f"it has entries of term {entries[-1].term}, but its stored current term is lower")
     entries = _following(snapshot, entries, folder)
     for entry in entries:
         if entry.index > snapshot.index and entry.command:
@@ -81,7 +81,7 @@ def read_format1(folder: Path, files: Files) -> Recovered:
 def _only_record(directory: LogDirectory, name: str) -> bytes:
     data = directory.read(name)
     if not data.startswith(_MARK):
-        raise DecodeError(f"{name} does not start with the mark of format 1")
+        raise DecodeError(f"the Raft file {name} does not start with the magic bytes of storage format 1")
     content = _record_at(data, 0)
     if content is None or _HEAD.size + len(content) != len(data):
         raise _damaged(directory.path / name, "its checksum is wrong")

@@ -199,7 +199,7 @@ class CoordinatorCore:
             return Step(after=(Outgoing(Abort(vote.transaction_id, reason), (vote.participant,), sender),))
         name = self._participant(transaction, vote.participant)
         if transaction.phase in (Phase.ACTIVE, Phase.QUEUED):
-            raise TransactionRefused(f"{name} was not asked to prepare {vote.transaction_id}")
+            raise TransactionRefused(f"unexpected vote: {name} was not asked to prepare {vote.transaction_id}")
         if transaction.phase is Phase.ABORTING and yes:
             # The Abort overtook the Prepare or was lost, so this participant is locked whatever it acknowledged.
             transaction.waiting[name] = transaction.participants[name]

@@ -143,7 +143,7 @@ class Transaction:
         if known != operation.target_actor:
             both = f"{known.key!r} and {operation.target_actor.key!r} of {name.addressable_type}"
             text = f"{both} are the same in a transaction"
-            raise TransactionRefused(f"{text}: both are {str(name.key)!r}")
+            raise TransactionRefused(f"{text}, which compares actor keys as text: both are {str(name.key)!r}")
         self.operations[operation.operation_id] = operation
 
     def agree(self, name: AddressableReference, state: str | None, home: NodeId | None) -> None:
