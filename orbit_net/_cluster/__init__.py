@@ -1,1 +1,1 @@
-"""The cluster layer, wire-compatible with Orbit-RS: actors, transactions, Raft and the key space."""
+"""The cluster layer, wire-compatible with Orbit-RS: actors, transactions, Raft and an etcd-compatible store."""

@@ -41,8 +41,8 @@ _INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, wh
 class Phase(Enum):
     """The lifecycle phases of an actor instance on its node.
 
-    ALIVE accepts and runs invocations. CLOSING drains the mailbox. LOST starts nothing more, because the node's lease
-    expired. GONE has been removed from the table.
+    ALIVE accepts and runs invocations. CLOSING finishes the queued ones. LOST starts no more, because the node's
+    membership lease expired. GONE is fully deactivated.
     """
 
     ALIVE = "alive"

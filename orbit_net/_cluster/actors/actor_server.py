@@ -112,7 +112,7 @@ class ActorServer(Openable):
     Args:
         settings: Limits and timeouts.
         release: Awaited after an actor's deactivation, before it can be activated again.
-        redeliver: Receives the invocations that arrived during a deactivation.
+        redeliver: Called with the invocations that arrived while their actor was deactivating, to route them again.
         has_room: An additional capacity check, called with the number of active actors.
     """
 
@@ -170,7 +170,7 @@ class ActorServer(Openable):
 
     @property
     def full(self) -> bool:
-        """Whether ``max_actors`` is reached."""
+        """Whether the number of active actors has reached the limit ``ActorSettings.max_actors``."""
         return len(self._activations) >= self.settings.max_actors
 
     def _has_room(self, active: int) -> bool:
@@ -183,7 +183,7 @@ class ActorServer(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Start accepting invocations."""
+        """Start accepting actor invocations."""
         await self._tasks.open()
         self._tasks.start_soon(self._sweep)
         self._tasks.start_soon(self._watch_turns)
@@ -207,7 +207,7 @@ class ActorServer(Openable):
     def deactivate_all(self) -> None:
         """Start deactivating every actor once its mailbox is empty.
 
-        An actor whose lease is lost runs no further invocation.
+        If the node has lost the membership lease under which an actor runs, its queued invocations do not run here.
         """
         # Close busy actors now, since they may have lost their lease. The sweep closes the idle ones in batches.
         for activation in self._activations.values():
@@ -252,7 +252,10 @@ class ActorServer(Openable):
     # --- turns that take too long ----------------------------------------------------------------
 
     def slow_turns(self) -> list[tuple[AddressableReference, str, float]]:
-        """Return actor, method and seconds of each invocation running for ``slow_turn`` or longer, oldest first."""
+        """Return the actor invocations that have been running for ``ActorSettings.slow_turn`` or longer.
+
+        Each item has the actor, the method name and the elapsed seconds. The oldest comes first.
+        """
         return [(one.reference, method, age) for one, method, age in self._older_than(self.settings.slow_turn)]
 
     def _older_than(self, seconds: float) -> list[tuple[Activation, str, float]]:
@@ -282,10 +285,10 @@ class ActorServer(Openable):
                     _log.warning(text, name, age, activation.size, extra=extra)
 
     async def evict(self, grace: float) -> None:
-        """Finish a :meth:`drain` that is taking too long.
+        """Force the deactivation of all actors, when a graceful :meth:`drain` takes too long.
 
-        Queued invocations are delivered again after their actor's deactivation. Methods that still run after ``grace``
-        seconds are cancelled, and ``on_deactivate`` follows as usual.
+        Queued invocations do not run here; they are routed again once their actor is deactivated. Methods that still
+        run after ``grace`` seconds are cancelled, and the actor's ``on_deactivate`` hook then runs as usual.
         """
         for activation in self._activations.values():
             activation.defer_queued()
@@ -304,7 +307,9 @@ class ActorServer(Openable):
     def submit(
         self, invocation: Invocation, reply_to: ReplyTo = MISSING, claim: ActorClaim | None = None, **old: ReplyTo
     ) -> None:
-        """Queue an invocation, activating its actor if needed under the ownership lease ``claim``. Never blocks.
+        """Queue an invocation for a local actor, and activate the actor if needed. Never blocks.
+
+        ``claim`` is this node's right to run the actor, as granted by the actor directory.
 
         ``reply_to`` gets the result. A permanent error (unknown type or method, invalid arguments, a re-entrant call)
         is an :class:`InvocationFailure`; a retryable rejection for lack of capacity is a :class:`Failure`.

@@ -49,11 +49,12 @@ _EXPOSED: Final = "they may invoke any actor"
 
 @set_module("orbit_net.messaging")
 class OrbitConnectionService(ConnectionServiceBase):
-    """Orbit's connection service: reports this node's ID, and passes each invocation of a stream to ``invoke``.
+    """The gRPC service that receives streams of actor invocations from other nodes, and reports this node's ID.
 
-    Invocations run concurrently and are answered in any order, by ``message_id``. An unexpected exception is logged,
-    and the caller gets only its type; KeyboardInterrupt and SystemExit propagate. The ``service`` of an
-    :class:`~orbit_net.messaging.ActorNode` is one of these that also routes.
+    Each invocation is passed to ``invoke``. Invocations run concurrently and are answered in any order, by
+    ``message_id``. An unexpected exception is logged, and the caller gets only its type; KeyboardInterrupt and
+    SystemExit propagate. The ``service`` of an :class:`~orbit_net.messaging.ActorNode` is a subclass that also forwards
+    invocations to other nodes.
 
     Args:
         node_id: This node's ID.
@@ -98,7 +99,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         return ConnectionInfoResponseProto(node_id=NodeIdConverter.to_proto(self._node_id))
 
     async def open_stream(self, stream: ServerStream[MessageProto, MessageProto]) -> None:
-        """Serve one peer's stream until it half-closes and all its invocations are answered."""
+        """Serve a peer's stream of actor invocations until the peer half-closes it and all are answered."""
         async with TaskOwner("a stream") as tasks:
 
             def receive(message: WireMessage, received: Received) -> None:
@@ -134,10 +135,11 @@ class OrbitConnectionService(ConnectionServiceBase):
             self._sessions.pop(session, None)
 
     def finish(self) -> None:
-        """End every current and future stream once its received invocations are answered. Does not wait.
+        """Start a graceful shutdown of all current and future streams of actor invocations. Does not wait.
 
-        Further invocations do not run. They are rejected while responses are pending, and a trailer marks the rest as
-        unread.
+        Each stream ends once its accepted invocations are answered. Invocations that arrive meanwhile are rejected
+        without running. The stream's trailing metadata tells the peer that any invocation without a response did not
+        run.
         """
         self._finishing = True
         for session in list(self._sessions):

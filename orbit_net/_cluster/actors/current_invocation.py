@@ -45,7 +45,7 @@ class CurrentInvocation:
 
     @property
     def lost(self) -> bool:
-        """Whether this node has lost its membership lease, so that another node may be running the actor."""
+        """Whether this node has lost its cluster membership lease, so that another node may run the same actor."""
         return self._claim is not None and self._claim.incarnation.is_over(anyio.current_time())
 
     def __repr__(self) -> str:

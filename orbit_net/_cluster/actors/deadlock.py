@@ -1,9 +1,9 @@
 """Detects deadlocks between actors that wait for each other's invocations, on one node and across nodes.
 
-A chain that returns to its own actor is rejected when it is sent (:mod:`chain`). Two chains can
-also block each other: A's method invokes B while B's method invokes A. Every such cycle has an actor that waits for an
-invocation while another actor's invocation is queued in its mailbox. A node with such an actor collects the wait-for
-graph from its peers. The victim is always a queued invocation, so it has not run and may be retried.
+A chain of nested invocations that returns to one of its own actors is rejected when it is sent (:mod:`chain`). Two
+chains can also block each other: A's method invokes B while B's method invokes A. Every such cycle has an actor that
+waits for an invocation while another actor's invocation is queued in its mailbox. A node with such an actor collects
+the wait-for graph from its peers. The victim is always a queued invocation, so it has not run and may be retried.
 """
 
 from __future__ import annotations

@@ -1,17 +1,17 @@
 """Keeps an actor from running on two nodes of a statically configured cluster, which has no shared record of owners.
 
-The *primary* of an actor is the node that the hash gives when all listed nodes are active. Any other node that hosts
-it, because the primary has left or is full, is a *stand-in*. Nodes may disagree about who is active, so the hash alone
-cannot keep an actor from running twice. These rules do:
+Actors are placed by rendezvous hashing. The *primary* of an actor is the node that the hash selects when all listed
+nodes are active. Any other node that hosts it, because the primary has left or is full, is a *stand-in*. Nodes may
+disagree about who is active, so the hash alone cannot keep an actor from running twice. These rules do:
 
 1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
    there. If two nodes query each other for the same actor, the one with the higher hash wins.
-2. A stand-in queries every peer. A primary skips the peers that have reported that they stand in for nobody, until
-   they query it for one of its actors. So a stable cluster sends no queries.
-3. When a node returns, its stand-ins deactivate its actors. Rule 1 holds the node back until each has finished.
+2. A stand-in queries every peer. A primary skips the peers that have reported that they are stand-ins for no actor,
+   until they query it for one of its actors. So a stable cluster sends no queries.
+3. When a node returns, its stand-ins deactivate its actors. By rule 1, it activates each only after that.
 
-A peer that refuses connections is not running, so it hosts nothing. A silent peer may be dead or cut off, and a list
-cannot tell which: it is presumed dead after ``_TRIES`` timeouts.
+A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed or be
+partitioned, which cannot be told apart: it is presumed dead after ``_TRIES`` timeouts.
 """
 
 from __future__ import annotations

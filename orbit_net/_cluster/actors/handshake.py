@@ -1,4 +1,7 @@
-"""The handshake that verifies a peer's node ID on an actor stream, and a cache of the peers that do not support it."""
+"""The handshake that verifies a peer's node ID on a stream of actor invocations.
+
+Also caches which peers do not support the handshake.
+"""
 
 from __future__ import annotations
 

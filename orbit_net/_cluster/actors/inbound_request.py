@@ -1,4 +1,4 @@
-"""Tracks a request received on the node-to-node stream of actor invocations, until its memory is released."""
+"""An actor invocation received from a peer: sends its response, and accounts for its memory until then."""
 
 from __future__ import annotations
 

@@ -305,7 +305,7 @@ class Link(Openable):
         random: Source of the backoff jitter.
         timers: A timer heap shared with other links.
         on_drained: Called when the peer ends the stream because it is shutting down.
-        strangers: A cache, shared with other links, of the peers that do not answer the handshake.
+        strangers: A cache, shared with other links, of the peers that do not answer the request for their node ID.
         security: Authenticates both nodes, and has its own TLS settings.
     """
 
@@ -359,26 +359,27 @@ class Link(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Start the task that runs the invocation stream. It connects to the peer on the first request."""
+        """Start the task that runs the stream of actor invocations. It connects to the peer on the first request."""
         await self._tasks.open()
         self._tasks.start_soon(self.run)
         return self
 
     async def aclose(self) -> None:
-        """Fail the pending requests and close the stream."""
+        """Fail the pending actor invocations and close the stream to the peer node."""
         self.close()
         await self._tasks.close()
 
     def close(self) -> None:
-        """Fail the pending requests and accept no more. Does not wait."""
+        """Fail the pending actor invocations to the peer node, and accept no more. Does not wait."""
         self._end_all()
         if self._scope is not None:
             self._scope.cancel()
 
     def retire(self) -> None:
-        """Stop sending to a peer that is reported as stopped, and close once it has answered. Does not wait.
+        """Close the stream of actor invocations to a peer node that has stopped. Does not wait.
 
-        Unsent requests fail immediately as undelivered. Responses are awaited for at most the connect timeout.
+        Invocations that were not sent yet fail immediately. For those already sent, the stream stays open until their
+        responses arrive, for at most ``LinkSettings.connect_timeout``.
         """
         # The directory's notification can overtake the peer's last responses.
         self._take_no_more(ConnectionLost(f"{self._name} has stopped"))
@@ -400,7 +401,7 @@ class Link(Openable):
             pending.lost(reason)
 
     async def run(self) -> None:
-        """Run the invocation stream until it is closed. Raises only on cancellation."""
+        """Run the stream of actor invocations to the peer node until it is closed. Raises only on cancellation."""
         try:
             with anyio.CancelScope() as self._scope:
                 if self._in_flight.closed:
@@ -504,10 +505,12 @@ class Link(Openable):
         attempts: int = 0,
         lease: int = 0,
     ) -> AwaitedInvocation:
-        """Send a request to the peer node, wait for its response or error, and return the completed request.
+        """Send a request, such as an actor invocation, to the peer node and wait for the outcome.
 
-        Callers wait in FIFO order while the link is full. If the caller is cancelled, the peer is notified, but a
-        method that has started still finishes.
+        Returns an object that holds the response or the error.
+
+        Callers wait in FIFO order while the limits on pending requests are reached. If the caller is cancelled, the
+        peer is notified, but a method that has started still finishes.
 
         Args:
             content: The request.
@@ -515,7 +518,7 @@ class Link(Openable):
             idempotent: Resend it if the connection is lost.
             target: The destination; by default the peer.
             attempts: The count of earlier deliveries.
-            lease: The target node's lease as the sender knows it, or 0.
+            lease: The ID of the target node's membership lease, or 0 if it is unknown.
         """
         message, event = self._message(content, target, attempts), self._timers.new_wakeup()
         pending = AwaitedInvocation(message, event, idempotent=idempotent, until=until)
@@ -566,7 +569,7 @@ class Link(Openable):
         lease: int = 0,
         **old: ReplyTo,
     ) -> None:
-        """Forward another node's request. Never blocks: it is rejected if the queue to the peer is full.
+        """Forward another node's actor invocation to the peer. Never blocks: it is rejected if the queue is full.
 
         Args:
             content: The request.
@@ -574,7 +577,7 @@ class Link(Openable):
             until: The deadline, on the event loop's clock.
             target: The destination; None for the peer.
             attempts: The count of earlier deliveries.
-            lease: The target node's lease as the sender knows it, or 0.
+            lease: The ID of the target node's membership lease, or 0 if it is unknown.
         """
         if old or reply_to is MISSING:
             reply_to = take_renamed("Link.relay", "asker", "reply_to", reply_to, old)

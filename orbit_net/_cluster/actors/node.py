@@ -70,7 +70,7 @@ class ActorNode(Openable):
     Args:
         node_id: This node's ID.
         directory: Determines which node owns each actor.
-        settings: Timeouts and limits of invocations and links.
+        settings: Timeouts and limits of invocations and of the streams to other nodes.
         actors: Limits and timeouts of the local actors.
         tls: TLS settings for outgoing connections.
         interceptors: Client interceptors for outgoing streams and status calls.
@@ -183,9 +183,9 @@ class ActorNode(Openable):
         """Return a handle that invokes an actor on any node.
 
         Args:
-            actor_type: The type name, or the class, whose :func:`idempotent` marks then apply.
+            actor_type: The actor's type name or class. With a class, its :func:`idempotent` methods are retried.
             key: The actor's key.
-            timeout: The limit for each invocation. The default is that of the link settings.
+            timeout: The limit for each invocation. The default is ``LinkSettings.timeout``.
             idempotent: Further methods that may be retried after a lost connection.
             via: Nodes to route the invocations through, in order.
         """
@@ -237,10 +237,10 @@ class ActorNode(Openable):
         await announce(self.node_id, self.status, self.directory, timeout, self._links.channels)
 
     async def drain(self) -> None:
-        """Leave the cluster gracefully: deactivate all actors, forward their new invocations, and end the streams.
+        """Leave the cluster gracefully: deactivate all local actors, and forward their invocations to other nodes.
 
-        Returns when no stream is open; drain the server next. This node's own pending invocations continue. After a
-        cancellation the node stays DRAINING.
+        Returns once the peers' invocation streams to this node have ended; shut down the gRPC server after that.
+        Invocations that this node has sent continue. If the call is cancelled, the node's status stays DRAINING.
         """
         self.status = NodeStatus.DRAINING
         # Publish the status first, so that new actors are placed elsewhere. Then deactivate the actors, and end each

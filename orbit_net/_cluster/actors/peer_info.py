@@ -1,6 +1,6 @@
-"""Queries other cluster nodes through the RPC ``ConnectionService.GetConnectionInfo``.
+"""Queries another node's ID, status and actors through the RPC ``ConnectionService.GetConnectionInfo``.
 
-Orbit-RS and earlier releases ignore the extra fields of the request, and their response reads as "nothing to report".
+Orbit-RS and earlier releases report only their ID: they ignore the fields that this library adds to the request.
 """
 
 from __future__ import annotations

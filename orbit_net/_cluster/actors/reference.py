@@ -69,7 +69,11 @@ class ActorRef:
     async def carry(
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
     ) -> Any:
-        """Like :meth:`invoke`, with the arguments as a list or dict. ``signature`` orders named ones for Orbit-RS."""
+        """Invoke a method of the actor like :meth:`invoke`, with the arguments ``given`` as one list or dict.
+
+        ``signature`` is the method's signature. It is used to convert named arguments to positional ones for Orbit-RS
+        nodes, which accept only those.
+        """
         try:
             arguments = write_json(given)
         except (TypeError, ValueError) as error:

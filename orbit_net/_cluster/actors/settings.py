@@ -45,11 +45,12 @@ class ActorSettings:
         max_actors: Maximum active actors. Further activations are rejected with a retryable error.
         max_mailbox: Maximum queued invocations per actor. Further ones are rejected with a retryable error.
         deactivation: Timeout of ``on_deactivate``.
-        cancel_lost: Cancel running methods when the node loses its lease, since another activation can start a tenth of
-            the lease later. Otherwise only the fencing token separates the two.
-        slow_turn: A method or hook that runs longer is logged, and shown by ``orbit-net status``.
-        max_turn: A method or ``on_activate`` that runs longer is cancelled, and its caller gets ``InvocationFailed``.
-            None sets no limit.
+        cancel_lost: Cancel running methods when the node loses its membership lease, since another node may activate
+            the same actor a tenth of the lease's TTL later. If false, both may run, and only fencing tokens protect the
+            actor's data.
+        slow_turn: An actor method or hook that runs longer than this is logged, and shown by ``orbit-net status``.
+        max_turn: A method or ``on_activate`` that runs longer than this is cancelled, and its caller gets
+            ``InvocationFailed``. None sets no limit.
     """
 
     idle: Seconds = seconds(300.0)
@@ -71,6 +72,8 @@ class ActorSettings:
 class LinkSettings:
     """Timeouts and limits of actor invocations between nodes. Times are seconds or :class:`~datetime.timedelta`.
 
+    A *link* is the gRPC stream that carries a node's invocations to one peer.
+
     Args:
         timeout: The default limit for an invocation, over all attempts.
         max_pending: Maximum invocations queued or in flight per link. Further callers wait.
@@ -81,9 +84,9 @@ class LinkSettings:
         max_attempts: Maximum deliveries of an idempotent invocation over one link.
         connect_timeout: Limit for connecting and the handshake, and for a stopped peer's last responses.
         backoff: Delays between connection attempts, and between retries of undelivered invocations.
-        greeting: The handshake mode. "required" fails if the peer does not identify itself. "tried" then trusts its
-            address, as Orbit-RS needs, and remembers that. "skipped" does not ask. A peer that has not identified
-            itself gets arguments by position.
+        greeting: Whether a new link asks the peer for its node ID (the handshake). "required" fails without an answer.
+            "tried" continues without one, as Orbit-RS needs, and caches that. "skipped" does not ask. A peer that has
+            not identified itself gets arguments by position.
         greetings: Handshake modes for individual nodes.
         greeting_wait: How long "tried" waits for the handshake after the response headers.
         channel: Settings of the underlying channels.
@@ -113,7 +116,7 @@ class LinkSettings:
         instance("LinkSettings.channel", self.channel, ChannelSettings, optional=False)
 
     def channel_settings(self) -> ChannelSettings:
-        """Return the channel settings ``channel`` with a receive limit that fits the largest actor response."""
+        """Return this object's gRPC channel settings, with a receive limit that fits the largest actor response."""
         least = self.max_message + _OVERHEAD
         return replace(self.channel, max_receive_message=max(self.channel.max_receive_message, least))
 

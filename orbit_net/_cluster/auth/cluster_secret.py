@@ -32,7 +32,7 @@ class ClusterSecret:
         self.replace(*secrets)
 
     def replace(self, *secrets: str | bytes) -> None:
-        """Replace the secrets. Raises :class:`ConfigurationError` if there is none or one is too short."""
+        """Replace the cluster's shared secrets. Raises :class:`ConfigurationError` if none is given or one is short."""
         given = []
         for secret in secrets:
             if not isinstance(secret, (str, bytes)):
@@ -47,11 +47,17 @@ class ClusterSecret:
         self._secrets = tuple(given)
 
     def prove(self, asked: bytes, own: bytes, node: str) -> bytes:
-        """Return the client's proof for the server's nonce ``asked`` and its ``own`` nonce."""
+        """Return the HMAC by which a connecting node proves that it knows the cluster secret.
+
+        ``asked`` is the server's nonce, and ``own`` is the client's.
+        """
         return _code(self._secrets[0], "client", asked, own, node)
 
     def answer(self, code: bytes, asked: bytes, own: bytes, node: str) -> bytes | None:
-        """Verify a client's proof, and return the server's proof, or None if it is invalid."""
+        """Verify a client's HMAC in the shared-secret handshake, and return the server's HMAC.
+
+        Returns None if the client's HMAC matches none of the secrets.
+        """
         for secret in self._accepted:
             # Use the secret that the client used: during a rotation it may have no other.
             if hmac.compare_digest(_code(secret, "client", asked, own, node), code):
@@ -59,7 +65,7 @@ class ClusterSecret:
         return None
 
     def confirms(self, answer: bytes, asked: bytes, own: bytes, node: str) -> bool:
-        """Return whether ``answer`` is a valid server proof."""
+        """Return whether ``answer``, the server's HMAC in the handshake, proves that it knows the cluster secret."""
         return any(hmac.compare_digest(_code(secret, "server", asked, own, node), answer) for secret in self._accepted)
 
     def __repr__(self) -> str:

@@ -96,13 +96,17 @@ class ClusterSecurity:
         return any(host in network for network in self._networks)
 
     def introduced(self, node_id: NodeId, settings: ChannelSettings) -> ChannelSettings:
-        """Return ``settings`` with the shared-secret handshake of ``node_id`` added, if there is a secret."""
+        """Return channel ``settings`` that authenticate each new connection as ``node_id`` by the shared secret.
+
+        Without a shared secret, ``settings`` is returned unchanged.
+        """
         prover = self.prover(node_id)
         return settings if prover is None else replace(settings, authenticate=prover)
 
     def prover(self, node_id: NodeId) -> Prover | None:
-        """Return the ``authenticate`` hook for a :class:`~orbit_net.client.ConnectionPool`, or None without a
-        secret.
+        """Return a hook that authenticates each new connection as ``node_id`` by the cluster's shared secret.
+
+        Pass it as ``authenticate`` to a :class:`~orbit_net.client.ConnectionPool`. Returns None if there is no secret.
         """
         return None if self.secret is None else Prover(node_id, self.secret, tolerant=bool(self._networks))
 
@@ -117,9 +121,11 @@ def _networks(given: Any) -> tuple[Network, ...]:
 
 
 def tls_of(security: ClusterSecurity | None, tls: Tls | None) -> Tls | TlsConfig | None:
-    """Return the TLS settings of ``security``, or ``tls`` if there is no security.
+    """Choose the TLS settings for a cluster component that takes both a ``security`` and a ``tls`` argument.
 
-    Raises :class:`ConfigurationError` if both have a ``TlsConfig``. Already loaded credentials are passed through.
+    Returns ``tls`` if it is given, and otherwise ``security.tls``, or None if neither is given. Raises
+    :class:`ConfigurationError` if ``security`` is given and ``tls`` is a ``TlsConfig``: put that into
+    ``ClusterSecurity(tls=...)`` instead.
     """
     instance("security", security, ClusterSecurity)
     if security is None:

@@ -27,10 +27,11 @@ _log = logging.getLogger("orbit_net.security")
 
 @set_module("orbit_net.security")
 class MemberGate:
-    """Rejects callers that are not authenticated as the cluster member they name, and counts them in ``refused``.
+    """Rejects gRPC callers that are not authenticated as the cluster member that they claim to be.
 
-    ``own`` is this node's ID, which no peer may claim, or None to allow that. ``knows`` decides membership unless
-    ``security`` has an ``allow`` rule. Without ``security``, the claimed name is not verified.
+    ``own`` is this node's ID, which callers may not claim; None turns that check off. ``knows`` is a function that
+    returns whether a node ID is a member; ``security.allow``, if set, is used instead. Without ``security``, a caller's
+    claimed node ID is not authenticated. ``refused`` counts the rejections.
     """
 
     def __init__(
@@ -50,9 +51,10 @@ class MemberGate:
         return self._refusals.count
 
     def objection(self, peer: Peer, node_id: NodeId, *, known: bool | None = None) -> str | None:
-        """Return why ``peer`` may not act as ``node_id``, or None. A rejection is counted and logged.
+        """Return the reason why ``peer`` may not act as the cluster member ``node_id``, or None if it may.
 
-        ``known`` overrides the result of ``knows``.
+        A rejection is counted and logged. ``known``, if given, states whether ``node_id`` is a member, and replaces the
+        gate's own lookup (``knows``).
         """
         reason = self._objection(peer, node_id, known)
         if reason is not None:
@@ -69,7 +71,10 @@ class MemberGate:
         return None if self.includes(node_id, known=known) else f"{node_id} is not a member of this cluster"
 
     def includes(self, node_id: NodeId, *, known: bool | None = None) -> bool:
-        """Return whether ``node_id`` is a cluster member. ``known`` overrides the result of ``knows``."""
+        """Return whether ``node_id`` is a cluster member.
+
+        ``known``, if given, is used instead of calling the gate's membership function ``knows``.
+        """
         if node_id == self._own:
             return True
         security = self._security
@@ -90,11 +95,14 @@ class MemberGate:
 
     @property
     def authorizes(self) -> bool:
-        """Whether an ``authorize`` hook is configured."""
+        """Whether the application has set the hook ``ClusterSecurity.authorize``, which allows or denies requests."""
         return self._security is not None and self._security.authorize is not None
 
     def authorize(self, what: Invocation | ServerStream[Any, Any], peer: Peer) -> str | None:
-        """Return why the ``authorize`` hook denies the request, or None. A rejection is counted and logged."""
+        """Pass a request to the application's hook ``ClusterSecurity.authorize``.
+
+        Returns the reason if the hook denies it, and otherwise None. A rejection is counted and logged.
+        """
         security = self._security
         if security is None or security.authorize is None:
             return None

@@ -1,4 +1,4 @@
-"""The client side of the shared-secret handshake, which runs on each new connection."""
+"""The client side of the handshake by which cluster nodes prove their shared secret on each new connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Counting and rate-limited logging of rejected peers."""
+"""Counts the requests that fail a cluster node's authentication or authorization, and logs them at a limited rate."""
 
 from __future__ import annotations
 

@@ -10,10 +10,11 @@ from orbit_net._base.public import set_module
 
 @set_module("orbit_net.directory")
 class Incarnation:
-    """The lifetime of one membership lease of a node. Its actors end with it, and start no invocation after ``until``.
+    """The period in which a node holds one cluster membership lease, and so may run the actors assigned to it.
 
-    ``until`` is a safe expiry on the event loop's clock: before it, no other node can own one of these actors. It is
-    checked before each turn, because timers fire late in a paused process. Once ended, an incarnation stays ended.
+    ``until`` is a conservative expiry time on the event loop's clock: before it, no other node can own these actors. It
+    is checked before each actor invocation, because timers fire late in a paused process. When the period ends, the
+    actors are deactivated. It cannot be resumed: a new lease has a new ``Incarnation``.
     """
 
     __slots__ = ("lease", "until")

@@ -21,7 +21,7 @@ class NodeListing(Protocol):
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """The currently known nodes."""
+        """The currently known nodes of the cluster."""
 
     def subscribe(self, change: Callable[[NodeId, NodeStatus], None]) -> Callable[[], None]:
         """Call ``change`` whenever a node's status changes. Returns a function that unsubscribes."""
@@ -31,7 +31,8 @@ class NodeListing(Protocol):
 class NodesResolver:
     """A name resolver whose endpoints are the active nodes of a cluster. Changes apply immediately.
 
-    A node's hash ring position depends on its ID, not its address. Its tag ``weight`` sets its weight.
+    With ring hash balancing, a node's position depends on its ID, not its address. A node's tag ``weight`` sets its
+    load balancing weight.
 
     Args:
         directory: The source of the nodes.

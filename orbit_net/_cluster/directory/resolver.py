@@ -51,19 +51,22 @@ class Directory(NodeResolver, Protocol):
         """Return whether this node has capacity for another actor in addition to ``active`` ones."""
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Record that ``node_id`` forwarded a message for the actor, and where it was ``found``, if known."""
+        """Record that ``node_id`` does not host an actor: it forwarded an invocation instead of running it.
+
+        ``found`` is the node that does host the actor, if that is known.
+        """
 
     def forget(self, reference: AddressableReference) -> None:
         """Discard any cached owner of the actor."""
 
     async def release(self, reference: AddressableReference) -> None:
-        """Release an actor that this node owned and has deactivated."""
+        """Give up this node's ownership of an actor that it has deactivated, so that any node may host it next."""
 
     async def set_status(self, status: NodeStatus) -> None:
         """Publish that this node is draining or has stopped."""
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Record a node's announcement of its own status."""
+        """Record the status (active, draining or stopped) that another cluster node has announced to this one."""
 
     def others(self) -> tuple[NodeId, ...]:
         """Return the nodes to which this node must announce its status directly."""
@@ -77,7 +80,9 @@ class LeasedDirectory(Directory, Protocol):
     """An actor directory in which nodes hold leases, so that an actor can move when its owner's lease expires."""
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor, or None unless the actor is assigned to its current lease.
+        """Return this node's right to run an actor, with its fencing token.
+
+        Returns None unless the actor is assigned to this node under its current membership lease.
 
         Called before each activation, never while the actor is active here. Raises :class:`LeaseExpired` if this node
         has no lease.

@@ -36,10 +36,10 @@ _REMEMBERED: Final = 65_536
 class StaticNodeResolver:
     """An actor directory that places actors by hashing over a fixed list of nodes, without any shared state.
 
-    A draining node notifies the others directly, and messages are rerouted until all know. An
-    :class:`~orbit_net.messaging.ActorNode` then polls it until it returns. The actors of a *crashed* node do not move,
-    because a list cannot detect crashes. For that, use the etcd directory, or list nodes with a ``lease``: such a node
-    counts as stopped from its expiry until :meth:`add` lists it with a new one.
+    A node that shuts down gracefully notifies the others directly, and its actors move to them. Each
+    :class:`~orbit_net.messaging.ActorNode` then polls that node to detect its return. The actors of a *crashed* node do
+    not move, because a list cannot detect crashes. For that, use the etcd directory, or list nodes with a ``lease``:
+    such a node counts as stopped from its expiry until :meth:`add` lists it with a new one.
 
     Args:
         nodes: The cluster's nodes.
@@ -72,12 +72,12 @@ class StaticNodeResolver:
 
     @property
     def nodes(self) -> tuple[NodeInfo, ...]:
-        """The current list of nodes."""
+        """The current list of cluster nodes."""
         self._end_leases()
         return tuple(self._nodes.values())
 
     def add(self, info: NodeInfo) -> None:
-        """Add a node, or replace the entry of a listed one."""
+        """Add a node to the list of cluster nodes, or replace the entry that has the same ID."""
         self._nodes[info.id] = info
         self._leased = self._leased or info.lease is not None
         self._owners.clear()
@@ -97,7 +97,7 @@ class StaticNodeResolver:
             self._subscribers.notify(node_id, NodeStatus.STOPPED)
 
     def knows(self, node_id: NodeId) -> bool:
-        """Whether a node is listed."""
+        """Return whether a node is in the list of cluster nodes."""
         return node_id in self._nodes
 
     async def resolve_node(self, node_id: NodeId) -> str:
@@ -108,9 +108,10 @@ class StaticNodeResolver:
         return info.target
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        """Return the node that the hash selects for an actor.
+        """Return the node that should host an actor, chosen by rendezvous hashing over the active nodes.
 
-        Raises :class:`AddressableNotFound` if no active node hosts the type. It is ``retryable`` if one may return.
+        Raises :class:`AddressableNotFound` if no active node hosts the actor's type. The error is ``retryable`` if an
+        inactive node hosts that type and may become active again.
         """
         owner = self.cached_owner(reference)
         if owner is None:
@@ -129,7 +130,7 @@ class StaticNodeResolver:
         return owner
 
     def cached_owner(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node that the hash selects for an actor, or None if none is eligible."""
+        """Return the node that rendezvous hashing selects to host an actor, or None if no node is eligible."""
         if self._leased:
             self._end_leases()
         owner = self._owners.get(reference)
@@ -174,7 +175,10 @@ class StaticNodeResolver:
         return info is None or info.capabilities.has_room(active)
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Stop choosing ``node_id``, which forwarded an invocation, for this actor until it announces ACTIVE again."""
+        """Stop choosing ``node_id`` as the host of an actor, because it forwarded an invocation of that actor.
+
+        The node becomes eligible again when it next announces the status ACTIVE.
+        """
         self._pass_over(reference, (self._sent_away.get(reference, frozenset()) | {node_id}) - {found})
 
     def _pass_over(self, reference: AddressableReference, nodes: frozenset[NodeId]) -> None:
@@ -185,7 +189,7 @@ class StaticNodeResolver:
         """Do nothing: actor placement depends only on the node list, so nothing is cached."""
 
     async def release(self, reference: AddressableReference) -> None:
-        """Do nothing: a static directory records no ownership."""
+        """Do nothing when an actor is deactivated: a static directory does not record which node owns an actor."""
 
     async def set_status(self, status: NodeStatus) -> None:
         """Set the status of the local node."""
@@ -193,7 +197,7 @@ class StaticNodeResolver:
             self.node_status(self._local, status)
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Record a node's announcement of its status. An unlisted node is ignored."""
+        """Record the status (active, draining or stopped) that another node announced. Ignores an unlisted node."""
         info = self._nodes.get(node_id)
         if info is None or info.status is status:
             return

@@ -35,8 +35,8 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def read_backup(path: Path) -> Keyspace:
     """Load an etcd-compatible key-value store from a snapshot file.
 
-    Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or not ours.
-    Snapshots made by etcd itself are not supported.
+    Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or was not
+    written by this library. Snapshots made by etcd itself are not supported.
     """
     size = path.stat().st_size - _CHECKSUM
     keyspace = Keyspace()

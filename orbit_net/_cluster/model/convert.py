@@ -281,7 +281,7 @@ class NodeStatusConverter:
 
     @staticmethod
     def from_proto(message: NodeStatusProto) -> NodeStatus:
-        """Decode a node status. An unknown value is an error, so that such a node gets no work."""
+        """Decode a node status. Raises :class:`DecodeError` for an unknown value, rather than assume it is active."""
         return number_of(NodeStatus, "NodeStatusProto", message)
 
 

@@ -95,7 +95,7 @@ Key: TypeAlias = StringKey | Int32Key | Int64Key | NoKey
 
 
 def key_of(value: Key | str | int | None) -> Key:
-    """Convert a plain value to a key: a string, a 64-bit integer, or None for :class:`NoKey`."""
+    """Convert a plain value to an actor key: a string, a 64-bit integer, or None for a singleton actor."""
     match value:
         case None:
             return NoKey()
@@ -112,7 +112,10 @@ def key_of(value: Key | str | int | None) -> Key:
 
 
 def key_from_text(text: str) -> Key:
-    """Parse a key's text form, as in transactions: ``no-key`` gives :class:`NoKey`, and all else a string key."""
+    """Parse an actor key from the text form that transaction messages use.
+
+    ``no-key`` gives :class:`NoKey`, the key of a singleton actor. Any other text gives a :class:`StringKey`.
+    """
     return NoKey() if text == _NO_KEY_TEXT else StringKey(text)
 
 

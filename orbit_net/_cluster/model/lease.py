@@ -45,8 +45,8 @@ class AddressableLease:
 class NodeLease:
     """A node's cluster membership until ``expires_at``. It should be renewed from ``renew_at`` on.
 
-    ``challenge_token`` is an optional secret for renewal, which ``repr`` hides. The times are as in
-    :class:`AddressableLease`.
+    ``challenge_token`` is an optional secret for renewal, which ``repr`` hides. Both times must be aware datetimes, and
+    ``renew_at`` must not be after ``expires_at``.
     """
 
     node_id: NodeId

@@ -67,10 +67,10 @@ class Invocation:
         method: The method's name.
         arguments: JSON text: an object of named arguments, or an array.
         reason: Whether another node has rerouted it.
-        callers: The actors of the call chain that wait for it, at most :data:`MAX_CALLERS`.
+        callers: The actors whose nested calls led to this one and that wait for it, at most :data:`MAX_CALLERS`.
         declined: The nodes that forwarded it for lack of capacity, at most :data:`MAX_DECLINED`.
         signature: The method's signature, with self, if known. It orders named arguments and is not sent.
-        wrapped: Each argument may be wrapped as ``{"value": …, "type_name": "dynamic"}``.
+        wrapped: Whether each argument may be in Orbit-RS's envelope, ``{"value": …, "type_name": "dynamic"}``.
         context: Trace context, as key-value pairs.
     """
 
@@ -106,7 +106,10 @@ class InvocationValue:
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InvocationFailure:
-    """The error of an actor method. ``platform`` is optional detail for callers in the same language."""
+    """The error response of an actor method that failed.
+
+    ``platform`` optionally holds language-specific error details, for callers written in the same language.
+    """
 
     description: str
     platform: str = ""

@@ -40,8 +40,9 @@ _LISTEN: Final = "127.0.0.1:50051"
 class NodeConfig:
     """The complete configuration of a node. :meth:`load` reads it from a TOML file and the environment.
 
-    ``peers`` maps node names, including this node's, to addresses. The peers are the initial Raft members, the static
-    directory, and the initial homes of transactional state. With no peers, the node runs alone.
+    ``peers`` maps node names, including this node's, to addresses. The peers are the initial Raft members, the node
+    list of the static actor directory, and the nodes that initially store the actor state of transactions. With no
+    peers, the node runs alone.
 
     Each other field is the settings object of one component, documented with its class. ``participants``, and the
     callbacks in ``security`` and ``server``, can be set only in code. Raises :class:`ConfigValidationError` if settings
@@ -99,7 +100,10 @@ class NodeConfig:
 
     @classmethod
     def of(cls, settings: Settings) -> Self:
-        """Build the configuration from merged settings. Raises :class:`ConfigValidationError`."""
+        """Build a node configuration from settings that were already read from code, a file and the environment.
+
+        Raises :class:`ConfigValidationError` if they are invalid.
+        """
         mistakes = list(settings.mistakes)
         wrong = frozenset(mistake.key for mistake in mistakes)
         sections = {}

@@ -33,16 +33,16 @@ class OrbitHealthService(HealthServiceBase):
             self.registry.set(_ORBIT, ServingStatus.SERVING)
 
     async def set_serving_status(self, status: ServingStatus) -> None:
-        """Set the status of the node: of the whole server and of the service ``orbit``."""
+        """Set the node's health status, both for the whole server and for the service name ``orbit``."""
         self.registry.set(OVERALL, status)
         self.registry.set(_ORBIT, status)
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Return the current status of a service; NOT_FOUND if it is not registered."""
+        """Return the current health status of a service. Fails with NOT_FOUND if it is not registered."""
         return _response(one_status(self.registry, request.service))
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:
-        """Send the status now and after each change; SERVICE_UNKNOWN while it is not registered."""
+        """Stream a service's health status, now and after each change; SERVICE_UNKNOWN while it is not registered."""
         async with status_changes(self.registry, request.service) as statuses:
             async for status in statuses:
                 yield _response(status)

@@ -144,7 +144,7 @@ class OrbitNode(Openable):
 
     @property
     def stage(self) -> Stage:
-        """The node's current lifecycle stage."""
+        """The node's current lifecycle stage: STARTING, SERVING, LEAVING (shutting down) or GONE (stopped)."""
         return self._readiness.stage
 
     # --- registration ------------------------------------------------------------------------------
@@ -165,20 +165,22 @@ class OrbitNode(Openable):
     def register_participant(self, actor_type: str, behaviour: Behaviour) -> None:
         """Register an actor type as a transaction participant. See :meth:`TransactionNode.register`.
 
-        Its state is stored on the nodes that founded the cluster. All nodes must register the same types.
+        The state of these actors is sharded over the cluster's initial nodes (``peers`` in the configuration). All
+        nodes must register the same types.
         """
         self.transactions.register(actor_type, behaviour)
         self._parts.homes.host(actor_type)
 
     def take_part(self, actor_type: str, behaviour: Behaviour) -> None:
-        """Call :meth:`register_participant`; this is its earlier name."""
+        """Register an actor type as a transaction participant. This is an alias of :meth:`register_participant`."""
         self.register_participant(actor_type, behaviour)
 
     # --- lifecycle ---------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Open storage, listen, and start joining the cluster. Raises :class:`ConfigurationError`,
-        :class:`StorageError`.
+        """Open the node's storage, start listening, and start joining the cluster in the background.
+
+        Raises :class:`ConfigurationError` or :class:`StorageError` if the node cannot start.
         """
         self._tasks.check_new()
         try:
@@ -315,8 +317,8 @@ class OrbitNode(Openable):
     async def drain(self) -> None:
         """Shut down gracefully: hand over Raft leadership and actors, then finish open calls, within ``config.drain``.
 
-        Returns when no call is open; exiting the context closes the rest. The shutdown continues if this call is
-        cancelled.
+        Returns when no call is open; exiting the node's ``async with`` block then stops its remaining components. The
+        shutdown continues if this call is cancelled.
         """
         self._check()
         self.leave()

@@ -179,7 +179,11 @@ def new_transport(config: NodeConfig) -> GrpcRaftTransport:
 
 
 def server_settings(config: NodeConfig) -> ServerSettings:
-    """Return a node's gRPC server settings. Unset values follow the transport settings that the other nodes use."""
+    """Return the gRPC server settings for a cluster node's configuration.
+
+    Values that are not configured are derived from the node's client-side transport settings, so that the server
+    accepts what other nodes with the same configuration send.
+    """
     matching, given = ServerSettings.matching(config.transport), config.server
     keepalive = given.keepalive
     return replace(

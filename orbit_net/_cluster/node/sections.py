@@ -69,7 +69,7 @@ class _Section:
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class NodeSettings(_Section):
-    """The ``[node]`` section: the node's name, addresses and data directory."""
+    """The ``[node]`` section of a cluster node's configuration: its name, addresses and data directory."""
 
     name: str = key(Text(_NAME, NodeId), "the node's name, unique in the cluster")
     namespace: str = key(
@@ -109,7 +109,10 @@ class NodeSettings(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class DirectorySettings(_Section):
-    """The ``[directory]`` section: the service that records the cluster's nodes and the location of each actor."""
+    """The ``[directory]`` section of a node's configuration, which sets up the actor directory.
+
+    The actor directory records the cluster's nodes and which of them hosts each actor.
+    """
 
     kind: Literal["static", "raft", "etcd"] = key(
         Choice(("static", "raft", "etcd")),
@@ -162,8 +165,9 @@ class SecuritySettings(_Section):
     )
 
     def cluster_security(self) -> ClusterSecurity | None:
-        """Return the equivalent :class:`ClusterSecurity`, or None if nothing is set. Raises
-        :class:`ConfigurationError`.
+        """Return these settings as a :class:`ClusterSecurity`, or None if no security is configured.
+
+        Raises :class:`ConfigurationError` if they are invalid.
         """
         if self == SecuritySettings():
             return None
@@ -184,7 +188,7 @@ class SecuritySettings(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class TelemetrySettings(_Section):
-    """The ``[telemetry]`` section: metrics, logging, reflection and channelz."""
+    """The ``[telemetry]`` section of a node's configuration: metrics, logging, reflection and channelz."""
 
     metrics: str | None = key(
         HostPort(listening=True),
@@ -202,7 +206,7 @@ class TelemetrySettings(_Section):
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class DrainLimits(_Section):
-    """The ``[drain]`` section: the timeout of each step of a graceful shutdown, in seconds."""
+    """The ``[drain]`` section of a node's configuration: the timeout of each graceful shutdown step, in seconds."""
 
     notice: float = key(
         Span(zero=True),

@@ -23,7 +23,10 @@ class HeartBeat:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class ElectLeader:
-    """A Raft command that announces a leader to the application: ``{"ElectLeader": {"key": …, "namespace": …}}``."""
+    """A Raft log command that records ``node_id`` as the leader, for compatibility with Orbit-RS.
+
+    It does not start or affect an election. Like any command, it is replicated and passed to the state machine.
+    """
 
     node_id: NodeId
 
@@ -31,7 +34,7 @@ class ElectLeader:
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class CoordinatorAssignment:
-    """A Raft command that assigns a transaction to a coordinator node."""
+    """A Raft log command that records which node coordinates a distributed transaction."""
 
     transaction_id: str
     coordinator: NodeId

@@ -72,11 +72,11 @@ class RaftConfig:
         self.in_ticks()
 
     def limit(self, timeout: Timeout) -> float:
-        """Return ``timeout`` in seconds, or ``proposal_timeout`` if it is None."""
+        """Return the timeout of a Raft proposal or read in seconds: ``timeout``, or ``proposal_timeout`` if None."""
         return self.proposal_timeout if timeout is None else timeout_of(timeout)
 
     def in_ticks(self) -> CoreConfig:
-        """Return the validated :class:`CoreConfig`, with the timeouts converted to ticks."""
+        """Return the Raft algorithm's parameters (:class:`CoreConfig`), with the timeouts converted to clock ticks."""
         low, high = self.election_timeout
         return replace(
             self.core,

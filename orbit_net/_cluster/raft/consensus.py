@@ -141,7 +141,10 @@ class RaftConsensus(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Open the node's task scope; call :meth:`start` next. Raises :class:`ConfigurationError` if reopened."""
+        """Prepare the Raft node to run background tasks, as ``async with`` does. Call :meth:`start` next.
+
+        Raises :class:`ConfigurationError` if the node was opened before.
+        """
         await self._tasks.open()
         return self
 
@@ -156,8 +159,8 @@ class RaftConsensus(Openable):
     async def start(self, transport: RaftTransport) -> None:
         """Recover from storage and start participating in the cluster.
 
-        Raises :class:`StorageError`, or :class:`ConfigurationError` for an incomplete transport. In both cases nothing
-        has been started.
+        Raises :class:`StorageError`, or :class:`ConfigurationError` if ``transport`` lacks a method of
+        :class:`RaftTransport`. In both cases nothing has been started.
         """
         if not self._tasks.running:
             raise ConfigurationError("start() must be called inside 'async with RaftConsensus(...) as consensus'")
@@ -417,7 +420,10 @@ class RaftConsensus(Openable):
             self._driver.core.report_snapshot(node)
 
     async def ask(self, message: Any, *, size: int = 0) -> Message:
-        """Process a request from a unary call and return the response. ``size`` is the bytes it will persist."""
+        """Process a Raft request that another node sent as a unary RPC, and return this node's response.
+
+        ``size`` is the number of bytes that the request will write to storage.
+        """
         if self._driver is None or self._driver.stopped:
             raise GRPCError(Status.UNAVAILABLE, f"Raft node {self.node_id} is not running")
         return await self.replies.ask(message, self._driver.receive, size=size)

@@ -36,7 +36,7 @@ class KeyValueStore:
         self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict() if is_incremental(self) else cast("Any", {})
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply one command. Unknown commands are ignored."""
+        """Apply a committed Raft command: ``Put``, ``Delete`` or ``CompareAndSet``. Other commands are ignored."""
         match command:
             case UserCommand({"Put": {"key": str(key), "value": value}}):
                 self.values[key] = value
@@ -54,7 +54,7 @@ class KeyValueStore:
         return json.dumps(dict(self.values)).encode()
 
     def restore(self, data: bytes) -> None:
-        """Replace all values by those of :meth:`snapshot`, or of the joined :meth:`snapshot_pieces`."""
+        """Replace all keys and values with a snapshot: the bytes of :meth:`snapshot` or :meth:`snapshot_pieces`."""
         try:
             parts = [_read(data)]
         except ValueError:
@@ -68,7 +68,7 @@ class KeyValueStore:
         return _encoded(_frozen(self.values))
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
-        """Restore a snapshot in steps. The values are replaced atomically at the end."""
+        """Restore a Raft snapshot, yielding between steps. The keys and values are replaced atomically at the end."""
         values: CopyOnWriteDict[str, Any] = CopyOnWriteDict()
         partial_line: list[bytes] = []  # a line that continues in a later piece
         for piece in pieces:

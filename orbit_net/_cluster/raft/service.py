@@ -112,7 +112,7 @@ class RaftService(RaftConsensusBase):
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
 
     async def exchange(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
-        """Receive one peer's messages until it ends the stream or the server drains."""
+        """Receive a stream of Raft messages from one peer, until the peer ends it or the server shuts down."""
         replies = ReplyQueue()
         sender: str | None = None
         asking: str | None = None

@@ -23,7 +23,8 @@ class StateMachine(Protocol):
     def apply(self, index: int, command: RaftCommand) -> Any:
         """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
 
-        An exception that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
+        A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
+        :class:`RaftError`.
         """
         ...
 
@@ -46,7 +47,7 @@ class IncrementalStateMachine(Protocol):
     """
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply a committed command, as :meth:`StateMachine.apply` does."""
+        """Apply a committed Raft command. The return value or exception goes to the caller that proposed it."""
         ...
 
     def snapshot_pieces(self) -> Iterator[bytes]:

@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.raft")
 class Receiver(Protocol):
-    """The Raft node as its transport sees it. None of the methods block.
+    """The interface through which a Raft transport delivers messages and delivery reports to its node.
 
-    An optional ``recognition`` attribute supplies the credentials for calls to peers.
+    None of the methods block. If the receiver has a ``recognition`` attribute, the transport takes from it the cluster
+    ID and the security settings with which it authenticates to peers.
     """
 
     def receive(self, message: Message) -> None:

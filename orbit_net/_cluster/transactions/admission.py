@@ -1,4 +1,4 @@
-"""The interface by which a node blocks two-phase commit until its participant log is verified as the expected one."""
+"""The interface by which a node suspends two-phase commit until it has verified that its vote log was not lost."""
 
 from __future__ import annotations
 

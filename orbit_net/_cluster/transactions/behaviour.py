@@ -42,10 +42,13 @@ class TransactionParticipant(Protocol):
 @set_module("orbit_net.transactions")
 @runtime_checkable
 class ReadableParticipant(TransactionParticipant, Protocol):
-    """A two-phase commit participant with readable state. Its vote on an ``orbit.read`` operation carries the state."""
+    """A two-phase commit participant whose state can be read in a transaction.
+
+    When it prepares an operation of the type ``orbit.read``, it must include its state in its vote.
+    """
 
     async def read(self) -> str:
-        """Return the committed state as JSON."""
+        """Return the actor's committed state as JSON, for a read in a transaction."""
 
 
 @set_module("orbit_net.transactions")
@@ -56,11 +59,11 @@ class Participants(Protocol):
         """Return the transaction participant for an actor (its type, and its key as text), or None."""
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
-        """Yield the participants that may have a record of the transaction."""
+        """Yield the local two-phase commit participants that may have taken part in a transaction."""
 
     @property
     def serving(self) -> bool:
-        """Whether the participants are ready for messages."""
+        """Whether the node's two-phase commit participants are ready to process messages."""
 
 
 @set_module("orbit_net.transactions")
@@ -83,12 +86,15 @@ class ParticipantRegistry:
         return self._participants.get(as_text(reference))
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
-        """Yield all participants, since the registry does not track their transactions."""
+        """Yield the participants that may have taken part in a transaction.
+
+        These are all registered participants, since the registry does not track their transactions.
+        """
         yield from list(self._participants.values())
 
     @property
     def serving(self) -> bool:
-        """Always true: the registry has nothing to recover."""
+        """Whether the participants can process transaction messages. Always true, as there is no log to recover."""
         return True
 
     def __repr__(self) -> str:

@@ -115,7 +115,7 @@ class TransactionIdConverter:
 
     @staticmethod
     def from_proto(message: TransactionIdProto) -> TransactionId:
-        """Decode a transaction ID. The coordinator's name may be in any of Orbit's forms."""
+        """Decode a transaction ID. Its coordinator may be written in any form that :meth:`NodeId.parse` accepts."""
         node = node_of("TransactionIdProto.coordinator_node", message.coordinator_node)
         # Name the invalid field in the error.
         field = "TransactionIdProto.created_at" if message.created_at < 0 else "TransactionIdProto.id"
@@ -130,7 +130,7 @@ class TransactionOperationConverter:
 
     @staticmethod
     def to_proto(operation: TransactionOperation) -> TransactionOperationProto:
-        """Encode an operation."""
+        """Encode one operation of a transaction."""
         return TransactionOperationProto(
             operation_id=operation.operation_id,
             target_actor_type=operation.target_actor.addressable_type,
@@ -142,7 +142,7 @@ class TransactionOperationConverter:
 
     @staticmethod
     def from_proto(message: TransactionOperationProto) -> TransactionOperation:
-        """Decode an operation. Its data must be valid JSON."""
+        """Decode one operation of a transaction. Its data must be valid JSON."""
         name = "TransactionOperationProto"
         target = _actor(f"{name}.target_actor_type", message.target_actor_type, message.target_actor_key)
         try:
@@ -175,7 +175,7 @@ class TransactionVoteConverter:
 
     @staticmethod
     def to_proto(vote: TransactionVote) -> TransactionVoteProto:
-        """Encode a vote."""
+        """Encode a participant's two-phase commit vote."""
         return TransactionVoteProto(
             vote_type=TransactionVoteProtoVoteType(int(vote.kind)),
             reason=vote.reason,
@@ -185,7 +185,7 @@ class TransactionVoteConverter:
 
     @staticmethod
     def from_proto(message: TransactionVoteProto) -> TransactionVote:
-        """Decode a vote. An unknown vote type is an error, so that it cannot be mistaken for a yes."""
+        """Decode a two-phase commit vote. An unknown vote type is an error, so that it is never taken for a yes."""
         kind = number_of(VoteKind, "TransactionVoteProto.vote_type", message.vote_type)
         if message.state is not None:
             _json("TransactionVoteProto.state", message.state)

@@ -180,8 +180,8 @@ class Waiter:
 class OpenTransaction:
     """A transaction in progress, which collects operations until its ``async with`` block ends.
 
-    After a successful commit, ``state`` is the outcome, and ``states`` has the JSON state of each actor that was read
-    with its vote.
+    After a successful commit, ``state`` is the outcome, and ``states`` maps actors to their state as JSON, for those
+    whose prepare vote included it because an operation asked to read it.
     """
 
     def __init__(self, coordinator: TransactionCoordinator, identity: TransactionId) -> None:
@@ -268,12 +268,12 @@ class Attempts:
         return self._last
 
     def pause(self) -> float:
-        """Return the backoff before the next attempt, in seconds, with jitter so that conflicts do not repeat."""
+        """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""
         return self._random.uniform(0.0, min(_INITIAL_BACKOFF * 2 ** min(self.number - 1, 16), _MAX_BACKOFF))
 
     @property
     def over(self) -> bool:
-        """Whether the time limit for starting another attempt has passed."""
+        """Whether the time limit for retrying the transaction has passed."""
         return anyio.current_time() >= self._end
 
     def __repr__(self) -> str:
@@ -377,7 +377,10 @@ class TransactionCoordinator(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Recover the log and resend its unfinished decisions. On :class:`StorageError` nothing stays open."""
+        """Recover the coordinator's log, and resend the commit decisions that are not yet acknowledged.
+
+        If that raises :class:`StorageError`, the coordinator is left closed.
+        """
         stored = stored_decisions(await self._driver.open())
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
@@ -396,7 +399,7 @@ class TransactionCoordinator(Openable):
 
     @property
     def serving(self) -> bool:
-        """Whether the log has been recovered and has not failed."""
+        """Whether the coordinator can run transactions: its decision log has been recovered and has not failed."""
         return self._driver.serving
 
     @property
@@ -435,7 +438,8 @@ class TransactionCoordinator(Openable):
         """Start a transaction and return its ID. If the caller is cancelled, none is started.
 
         ``timeout`` limits the wait for votes; the default is that of the config. A transaction with more
-        ``previous_attempts`` has priority for locks. Raises :class:`TransactionRefused` at ``max_transactions``.
+        ``previous_attempts`` has priority for locks. Raises :class:`TransactionRefused` if ``config.max_transactions``
+        transactions are already unfinished.
         """
         votes = None if timeout is None else duration("timeout", timeout)
         await self._before_begin()
@@ -576,8 +580,8 @@ class TransactionCoordinator(Openable):
     ) -> dict[AddressableReference, Any]:
         """Return a consistent snapshot of several actors' states.
 
-        It runs as a read-only transaction with :meth:`attempts`, at the cost of a normal one. Raises like
-        :meth:`commit_transaction`.
+        It runs a read-only transaction, which costs as much as one that writes, and retries it after a conflict. Raises
+        like :meth:`commit_transaction`.
         """
         wanted = tuple(dict.fromkeys(actors))
         states: Mapping[AddressableReference, str] = {}
@@ -603,7 +607,8 @@ class TransactionCoordinator(Openable):
     async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
         """Process a vote or acknowledgement from a participant on the node ``sender``.
 
-        Raises :class:`TransactionRefused` if it is not from a participant, or is for another coordinator.
+        Raises :class:`TransactionRefused` if the message is not from a participant of its transaction, or is for
+        another coordinator.
         """
         await anyio.lowlevel.checkpoint()
         self._check()
@@ -612,8 +617,9 @@ class TransactionCoordinator(Openable):
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
         """Return the durable state of a transaction. An unknown one is ABORTED (presumed abort).
 
-        One that was started with a different log is UNKNOWN. Raises :class:`TransactionRefused` for a transaction of
-        another coordinator, and :class:`TransactionInDoubt` if the log has failed.
+        The state is UNKNOWN if the coordinator's decision log has been lost or replaced since the transaction started.
+        Raises :class:`TransactionRefused` for a transaction of another coordinator, and :class:`TransactionInDoubt` if
+        the log has failed.
         """
         self._check()
         state = self._core.status(transaction_id)

@@ -182,11 +182,11 @@ class DiskLog(_DiskRecords):
     It keeps each commit decision until all participants acknowledge it.
 
     Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageDamaged` with a remedy. ``writes`` counts
-    the batches, each with one sync. ``files`` and ``random`` are for simulations.
+    the appended batches of records, each of which takes one ``fsync``. ``files`` and ``random`` are for simulations.
 
-    If ``directory`` is called ``decisions``, :meth:`load` migrates a ``decisions.db`` of format 1 beside it, and keeps
-    that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files and no log, is
-    rejected with :class:`StorageError`.
+    If ``directory`` is called ``decisions``, :meth:`load` migrates an earlier release's SQLite log ``decisions.db``
+    beside it, and keeps that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files
+    and no log, is rejected with :class:`StorageError`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -194,7 +194,10 @@ class DiskLog(_DiskRecords):
         super().__init__(self._decisions, directory, _DECISIONS, files, random)
 
     def load(self) -> StoredDecisions:
-        """Open the directory, creating it if needed, and return its decisions. Raises :class:`StorageError`."""
+        """Open the coordinator's log, creating its directory if needed, and return the stored commit decisions.
+
+        Raises :class:`StorageError` if the log cannot be read.
+        """
         self._read()
         self._decisions.log_id = self._log.log_id
         stored = self._decisions.load()
@@ -202,7 +205,10 @@ class DiskLog(_DiskRecords):
         return stored
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Append the records and return once they are durable. Raises :class:`StorageError`."""
+        """Append a two-phase commit coordinator's log records, such as commit decisions, to the log on disk.
+
+        Returns once they are durable. Raises :class:`StorageError` if the write fails.
+        """
         self._write(records)
 
 
@@ -210,8 +216,8 @@ class DiskLog(_DiskRecords):
 class DiskVoteLog(_DiskRecords):
     """The on-disk log of a node's two-phase commit participants: in-doubt votes, actor states and recent commits.
 
-    A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, a
-    ``votes.db`` of format 1 beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
+    A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, an earlier
+    release's SQLite log ``votes.db`` beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -219,20 +225,27 @@ class DiskVoteLog(_DiskRecords):
         super().__init__(self._votes, directory, _VOTES, files, random)
 
     def load(self) -> Stored:
-        """Open the directory, creating it if needed, and return its contents. Raises :class:`StorageError`."""
+        """Open the participants' log, creating its directory if needed, and return its votes and actor states.
+
+        Raises :class:`StorageError` if the log cannot be read.
+        """
         self._read()
         return self._votes.load()
 
     def write(self, records: Sequence[VoteRecord]) -> None:
-        """Append the records and return once they are durable. Raises :class:`StorageError`."""
+        """Append two-phase commit participants' log records (yes votes, commits, aborts) to the log on disk.
+
+        Returns once they are durable. Raises :class:`StorageError` if the write fails.
+        """
         self._write(records)
 
 
 @set_module("orbit_net.transactions")
 class SqliteLog(DiskLog):
-    """Deprecated: a :class:`DiskLog` that migrates the SQLite file ``path``, if there is one.
+    """Deprecated: a transaction coordinator's log on disk. Use :class:`DiskLog` instead.
 
-    The log is in the directory ``decisions`` for ``decisions.db``, and for any other file in its name plus ``.d``.
+    It no longer uses SQLite: an existing database at ``path`` is migrated to a directory beside it. That directory is
+    ``decisions`` if the file is called ``decisions.db``, and otherwise the file's name plus ``.d``.
     """
 
     def __init__(self, path: Path | str) -> None:
@@ -243,9 +256,10 @@ class SqliteLog(DiskLog):
 
 @set_module("orbit_net.transactions")
 class SqliteVoteLog(DiskVoteLog):
-    """Deprecated: a :class:`DiskVoteLog` that migrates the SQLite file ``path``, if there is one.
+    """Deprecated: the transaction participants' log on disk. Use :class:`DiskVoteLog` instead.
 
-    The log is in the directory ``votes`` for ``votes.db``, and for any other file in its name plus ``.d``.
+    It no longer uses SQLite: an existing database at ``path`` is migrated to a directory beside it. That directory is
+    ``votes`` if the file is called ``votes.db``, and otherwise the file's name plus ``.d``.
     """
 
     def __init__(self, path: Path | str) -> None:

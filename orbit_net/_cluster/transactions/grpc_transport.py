@@ -65,7 +65,8 @@ class GrpcTransactionMessageSender(Openable):
         node_id: This node's ID.
         resolver: Finds each actor's node and that node's address.
         config: Connection, timeout and retry settings of the sender's own pool.
-        pool: An existing pool to use instead. It is not closed, and excludes the other pool options.
+        pool: An existing pool to use instead. The sender does not close it. It cannot be combined with the options of
+            the sender's own pool.
         balancing: Load balancing policy of the own pool.
         tls: TLS settings of the own pool.
         interceptors: Client interceptors of the own pool.
@@ -115,7 +116,7 @@ class GrpcTransactionMessageSender(Openable):
         self._unreached = KeyedLogRateLimiter()
 
     async def open(self) -> Self:
-        """Open the sender, and its pool unless that was passed in."""
+        """Open the sender of transaction messages, and its connection pool unless the caller supplied one."""
         with opening("a sender"):
             if self._own_pool:
                 await self.pool.open()
@@ -123,7 +124,7 @@ class GrpcTransactionMessageSender(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Cancel the messages in flight, and close the pool unless that was passed in."""
+        """Cancel the transaction messages in flight, and close the connection pool unless the caller supplied it."""
         try:
             await self._tasks.close()
         finally:
@@ -131,7 +132,7 @@ class GrpcTransactionMessageSender(Openable):
                 await self.pool.aclose()
 
     async def start_background_tasks(self) -> None:
-        """Do nothing: the pool's cleanup task already runs while the sender is open. Provided for Orbit-RS code.
+        """Do nothing. In Orbit-RS this starts the cleanup of idle connections; here that starts with the sender.
 
         Raises :class:`ConfigurationError` if the sender is not open.
         """
@@ -233,9 +234,10 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId | None = None,
         timeout: float,
     ) -> PostedBroadcast | None:
-        """Start a broadcast without a task, or return None if :meth:`broadcast_message` must be used instead.
+        """Start sending a transaction message to several actors without waiting; a callback gets the result.
 
-        That is the case for the first messages to a node, for Orbit-RS nodes and for large messages.
+        This is a fast path. It returns None for the first messages to a node, for Orbit-RS nodes and for large
+        messages; the caller must then use :meth:`broadcast_message`.
 
         Args:
             targets: The actors, without duplicates.

@@ -39,51 +39,55 @@ class DecisionLog(Protocol):
     blocking: bool
 
     def load(self) -> StoredDecisions:
-        """Open the log, and return its ID and unfinished decisions."""
+        """Open the coordinator's log, and return its ID and the commit decisions that are not yet acknowledged."""
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Append the records atomically, and return once they are durable."""
+        """Atomically append a coordinator's log records, such as commit decisions. Return once they are durable."""
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether :meth:`checkpoint` should be called. Does not block."""
+        """Whether the coordinator's log has grown enough to be compacted by :meth:`checkpoint`. Does not block."""
 
     def checkpoint(self) -> None:
-        """Compact the log. Called on a separate thread, concurrently with writes."""
+        """Compact the coordinator's log. Called on a separate thread, concurrently with writes."""
 
     def close(self) -> None:
-        """Release the log's resources."""
+        """Close the transaction coordinator's log and release its resources."""
 
 
 @set_module("orbit_net.transactions")
 class VoteLog(Protocol):
-    """The log interface of a node's two-phase commit participants, with the contract of :class:`DecisionLog`."""
+    """The interface of the log in which a node's two-phase commit participants store votes and actor states.
+
+    Methods are called one at a time and raise :class:`StorageError`. If ``blocking`` is true, they are called from a
+    worker thread.
+    """
 
     blocking: bool
 
     def load(self) -> Stored:
-        """Open the log and return its contents."""
+        """Open the participants' log, and return its actor states, in-doubt votes and recent commits."""
 
     def write(self, records: Sequence[VoteRecord]) -> None:
-        """Append the records atomically, and return once they are durable."""
+        """Atomically append participants' log records (yes votes, commits, aborts). Return once they are durable."""
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether :meth:`checkpoint` should be called. Does not block."""
+        """Whether the participants' log has grown enough to be compacted by :meth:`checkpoint`. Does not block."""
 
     def checkpoint(self) -> None:
-        """Compact the log. Called on a separate thread, concurrently with writes."""
+        """Compact the participants' log. Called on a separate thread, concurrently with writes."""
 
     def close(self) -> None:
-        """Release the log's resources."""
+        """Close the transaction participants' log and release its resources."""
 
 
 @set_module("orbit_net.transactions")
 class MemoryLog:
-    """A transaction coordinator's log in memory, which does not survive the process. ``writes`` counts the batches.
+    """A two-phase commit coordinator's log of commit decisions, kept in memory and lost when the process exits.
 
-    ``random`` is the source of the log ID. After a restart the ID differs, so earlier transactions are reported as
-    UNKNOWN and not as aborted.
+    ``writes`` counts the calls of :meth:`write`. ``random`` generates the log's ID, which is part of each transaction
+    ID. After a restart the ID differs, so earlier transactions are reported as UNKNOWN and not presumed aborted.
     """
 
     blocking = False
@@ -96,19 +100,22 @@ class MemoryLog:
         self._decisions: dict[TransactionId, Decided | Failed] = {}
 
     def load(self) -> StoredDecisions:
-        """Return the log's ID and unfinished decisions."""
+        """Return the ID of the coordinator's log, and the commit decisions that are not yet acknowledged."""
         self._opened += 1
         return StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()))
 
     def records(self) -> Iterable[DecisionRecord]:
-        """Return a snapshot of the minimal records that rebuild this log."""
+        """Return the shortest list of log records that rebuilds the coordinator's log, for a checkpoint."""
         return (Opened(self._opened), *self._decisions.values())
 
     def checkpoint(self) -> None:
-        """Do nothing: the log is always compact."""
+        """Do nothing: a transaction log in memory holds only current data, so it needs no compaction."""
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
-        """Apply the records to the stored decisions."""
+        """Update the two-phase commit coordinator's in-memory log with a batch of log records.
+
+        A record adds a commit decision, or marks one as acknowledged by all participants or as failed.
+        """
         self.writes += 1
         for record in records:
             if isinstance(record, Finished):
@@ -119,7 +126,7 @@ class MemoryLog:
                 self._decisions[record.transaction_id] = record
 
     def close(self) -> None:
-        """Do nothing: there are no resources to release."""
+        """Do nothing: a transaction log in memory has no resources to release."""
 
     def __repr__(self) -> str:
         return f"<MemoryLog, {len(self._decisions)} decisions>"
@@ -127,7 +134,10 @@ class MemoryLog:
 
 @set_module("orbit_net.transactions")
 class MemoryVoteLog:
-    """A transaction participants' log in memory, which does not survive the process. ``writes`` counts the batches."""
+    """The log of a node's two-phase commit participants (votes and actor states), kept only in memory.
+
+    It is lost when the process exits. ``writes`` counts the calls of :meth:`write`.
+    """
 
     blocking = False
     checkpoint_due = False
@@ -140,18 +150,21 @@ class MemoryVoteLog:
         self._horizons: dict[tuple[NodeId, int], int] = {}
 
     def load(self) -> Stored:
-        """Return the log's contents."""
+        """Return the actor states, in-doubt votes and recent commits in the participants' log."""
         return Stored(dict(self._states), tuple(self._votes.values()), tuple(self._applied), dict(self._horizons))
 
     def records(self) -> Iterator[KeptRecord]:
-        """Return a snapshot of the minimal records that rebuild this log."""
+        """Return the shortest list of log records that rebuilds the participants' log, for a checkpoint."""
         return _records(self.load())
 
     def checkpoint(self) -> None:
-        """Do nothing: the log is always compact."""
+        """Do nothing: a transaction log in memory holds only current data, so it needs no compaction."""
 
     def write(self, records: Sequence[KeptRecord]) -> None:
-        """Apply the records to the stored votes and states."""
+        """Update the two-phase commit participants' in-memory log with a batch of log records.
+
+        A yes vote stores an actor's prepared state, a commit makes that the actor's state, and an abort discards it.
+        """
         self.writes += 1
         for record in records:
             self._write(record)
@@ -181,7 +194,7 @@ class MemoryVoteLog:
                 self._applied[actor, identity] = None
 
     def close(self) -> None:
-        """Do nothing: there are no resources to release."""
+        """Do nothing: a transaction log in memory has no resources to release."""
 
     def __repr__(self) -> str:
         return f"<MemoryVoteLog, {len(self._states)} actors, {len(self._votes)} votes>"

@@ -35,18 +35,18 @@ if TYPE_CHECKING:
 
 @set_module("orbit_net.transactions")
 class TransactionNode(Openable):
-    """The transaction sender, participants, coordinator and gRPC service of one node.
+    """The two-phase commit components of one node: coordinator, participants, message sender and gRPC service.
 
-    Add ``service`` to a server that has ``server_settings``. Enter the node with ``async with`` before the server
-    listens: that recovers the logs and migrates those of format 1. A directory with unknown files and no logs is
-    rejected.
+    Add its ``service`` to a gRPC server created with its ``server_settings``. Enter the node with ``async with`` before
+    the server listens: that recovers the logs and migrates SQLite logs of an earlier release. A directory with unknown
+    files and no logs is rejected.
 
     Args:
         node_id: This node's ID.
-        resolver: The cluster directory.
+        resolver: Finds each actor's node and that node's address.
         directory: Where the logs are stored. Without it they are kept in memory.
-        log: A decision log to use instead.
-        votes: A vote log to use instead.
+        log: The coordinator's log, instead of the one in ``directory``.
+        votes: The participants' log, instead of the one in ``directory``.
         config: Timeouts and limits of the coordinator.
         participant_config: Timeouts and limits of the participants.
         transport: Connection settings of the sender.
@@ -113,7 +113,7 @@ class TransactionNode(Openable):
 
     @property
     def server_settings(self) -> ServerSettings:
-        """Server settings that match the sender's message size and accept its keepalive pings."""
+        """The gRPC server settings that accept the message size and keepalive pings of the transaction sender."""
         return ServerSettings.matching(self.sender.pool.config)
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
@@ -125,7 +125,10 @@ class TransactionNode(Openable):
         return self.participants.state(reference)
 
     async def open(self) -> Self:
-        """Open the sender, the participants and the coordinator. On :class:`StorageError` nothing stays open."""
+        """Start the node's transaction message sender, participants and coordinator, and recover their logs.
+
+        If that raises :class:`StorageError`, all of them are left closed.
+        """
         if self._opened:
             raise entered_twice("a node")
         self._opened = True
@@ -142,7 +145,7 @@ class TransactionNode(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Close the coordinator, the participants and the sender, in this order."""
+        """Close the node's transaction coordinator, participants and message sender, in this order."""
         await close_in_turn(self.coordinator.aclose, self.participants.aclose, self.sender.aclose)
 
     def __repr__(self) -> str:

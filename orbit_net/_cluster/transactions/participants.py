@@ -162,8 +162,8 @@ _MAX_IN_FLIGHT = 1_000
 class DurableParticipants(Openable):
     """The actors of one node that take part in two-phase commit, each with a :class:`Behaviour` and a durable state.
 
-    An actor is locked from its yes vote until the decision. A conflicting transaction waits, or gets a retryable no if
-    it may be in a deadlock. Use it with ``async with``, which recovers the log.
+    An actor is locked from its yes vote until the decision. A conflicting transaction waits, or gets a retryable no
+    vote if waiting could deadlock. Use it with ``async with``, which recovers the log.
 
     Args:
         node_id: This node's ID.
@@ -199,7 +199,10 @@ class DurableParticipants(Openable):
         self._failures = KeyedLogRateLimiter()
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
-        """Register the logic of an actor type. Raises :class:`ConfigurationError` if it is already registered."""
+        """Register the transaction logic (:class:`Behaviour`) of an actor type.
+
+        Raises :class:`ConfigurationError` if the type is already registered.
+        """
         # A second behaviour would read states that the first has written.
         if actor_type in self._behaviours:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
@@ -208,7 +211,10 @@ class DurableParticipants(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Recover the log and query about in-doubt votes. On :class:`StorageError` nothing stays open."""
+        """Recover the participants' log, and ask the coordinators for the outcome of in-doubt transactions.
+
+        If that raises :class:`StorageError`, the participants are left closed.
+        """
         stored = await self._driver.open()
         # Each of these locks its actor until the coordinator responds.
         if stored.votes:
@@ -218,7 +224,7 @@ class DurableParticipants(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Stop processing requests and close the log."""
+        """Stop processing two-phase commit requests, and close the participants' log."""
         self._driver.stop()
         self._calls.end()
         await self._driver.close()
@@ -245,13 +251,13 @@ class DurableParticipants(Openable):
         return DurableParticipant(self, reference) if reference.addressable_type in self._behaviours else None
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[DurableParticipant]:
-        """Yield the actors that know of a transaction."""
+        """Yield the local participants that have prepared a transaction or still retain its outcome."""
         for actor in self._core.actors_of(transaction_id):
             yield DurableParticipant(self, actor)
 
     @property
     def serving(self) -> bool:
-        """Whether the log has been recovered and has not failed."""
+        """Whether the participants can process transactions: their log has been recovered and has not failed."""
         return self._driver.serving
 
     def state(self, reference: AddressableReference) -> Any:
@@ -285,7 +291,7 @@ class DurableParticipants(Openable):
         take: Callable[[TransactionMessage | None], None],
         now: float | None = None,
     ) -> Reply:
-        """Execute a coordinator's request on an actor, and deliver the response by callback. Never waits.
+        """Process a coordinator's Prepare, Commit or Abort for an actor without waiting; a callback gets the reply.
 
         Args:
             actor: The participant.
@@ -376,9 +382,10 @@ class DurableParticipants(Openable):
     async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
         """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
 
-        The coordinator is queried once more first. Otherwise all local actors commit or abort durably, and a warning is
-        logged. Check the other nodes' participants with ``GetTransactionStatus`` beforehand, so that the outcomes
-        agree. If the caller is cancelled, the transaction may or may not be resolved.
+        The coordinator is queried once more first. If it does not respond or does not know the outcome, all local
+        actors commit or abort durably, and a warning is logged. Check the other nodes' participants with
+        ``GetTransactionStatus`` beforehand, so that the outcomes agree. If the caller is cancelled, the transaction may
+        or may not be resolved.
 
         Raises:
             TransactionRefused: The transaction is not in doubt, or the coordinator responded. Its decision, if it has
@@ -513,19 +520,28 @@ class DurableParticipant:
     async def prepare(
         self, transaction_id: TransactionId, operations: Sequence[TransactionOperation], timeout: float
     ) -> TransactionVote:
-        """Vote yes if the actor's lock is granted and its behaviour accepts all operations."""
+        """Prepare a transaction's operations. The vote is yes if the actor can be locked and accepts all of them."""
         return await self._owner.prepare(self.reference, transaction_id, operations)
 
     async def commit(self, transaction_id: TransactionId) -> None:
-        """Commit the prepared state. Raises :class:`TransactionRefused` if it is not prepared or was aborted."""
+        """Commit a transaction: the state that it prepared becomes the actor's state.
+
+        Raises :class:`TransactionRefused` if the transaction is not prepared or was aborted.
+        """
         await self._owner.commit(self.reference, transaction_id)
 
     async def abort(self, transaction_id: TransactionId, reason: str) -> None:
-        """Discard the prepared state. Raises :class:`TransactionRefused` if the transaction has committed."""
+        """Abort a transaction and discard its prepared state.
+
+        Raises :class:`TransactionRefused` if the transaction has committed.
+        """
         await self._owner.abort(self.reference, transaction_id, reason)
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState | None:
-        """Return PREPARED, COMMITTED or ABORTED, or None if the transaction is unknown or has been pruned."""
+        """Return a transaction's state at this actor: PREPARED, COMMITTED or ABORTED.
+
+        Returns None if the transaction is unknown, or older than the retained history.
+        """
         return await self._owner.status(self.reference, transaction_id)
 
     def __repr__(self) -> str:

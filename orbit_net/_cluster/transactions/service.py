@@ -95,8 +95,9 @@ _log = logging.getLogger("orbit_net.transactions")
 class TransactionService(TransactionServiceBase):
     """The gRPC service that delivers transaction messages to this node's participants and coordinator.
 
-    A reply is returned inline if the sender accepts that, and otherwise as a separate message, as Orbit-RS expects. A
-    duplicate gets the same reply as the original. A request that contradicts the transaction's state is rejected.
+    A reply, such as a vote, is returned in the RPC's response if the caller supports that, and otherwise sent in a
+    separate RPC, as Orbit-RS expects. A duplicate gets the same reply as the original. A request that contradicts the
+    transaction's state is rejected.
 
     Args:
         node_id: This node's ID.

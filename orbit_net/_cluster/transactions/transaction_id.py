@@ -31,7 +31,8 @@ class TransactionId(Hashed):
         id: A UUID in text form.
         coordinator: The node that in-doubt participants query.
         created_at: The start time in Unix milliseconds.
-        log_id: The ID of the coordinator's decision log. A different log cannot determine the outcome.
+        log_id: The ID of the coordinator's decision log. A coordinator that has lost that log reports the outcome as
+            unknown.
         number: A sequence number within that log.
         previous_attempts: The count of earlier attempts, which gives lock priority.
     """

@@ -49,7 +49,7 @@ _RETRIED: Final[Mapping[type[TransactionMessage], bool]] = {
 
 
 def retry_table(config: TransportConfig) -> Mapping[type[TransactionMessage], RetryPolicy | None]:
-    """Return the retry policy of each message type, or None for a type that is sent only once.
+    """Return the retry policy for each type of two-phase commit message, or None for a type that is not retried.
 
     The delays and attempts come from ``config``: by default 100, 200 and 400 ms. UNAVAILABLE, DEADLINE_EXCEEDED and
     RESOURCE_EXHAUSTED are retried.
@@ -59,7 +59,7 @@ def retry_table(config: TransportConfig) -> Mapping[type[TransactionMessage], Re
 
 
 def coordinator_of(node_id: NodeId) -> AddressableReference:
-    """Return the actor reference that addresses a node's coordinator."""
+    """Return the actor reference to which messages for a node's transaction coordinator are addressed."""
     return AddressableReference(COORDINATOR_TYPE, StringKey(str(node_id)))
 
 
@@ -114,7 +114,10 @@ class BroadcastResult:
         return {"delivered": len(self.deliveries) - failed, "failed": failed}
 
     def raise_for_failures(self) -> None:
-        """Raise the first actor's error, with a note that lists all failures. Does nothing if there were none."""
+        """Raise an error if a broadcast transaction message failed for any actor.
+
+        The error is that of the first failed actor, with a note that lists all failures.
+        """
         for error in self.failed.values():
             # This method may be called repeatedly, and raises the same object.
             if str(self) not in getattr(error, "__notes__", ()):

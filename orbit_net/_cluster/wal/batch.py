@@ -7,8 +7,8 @@ The running checksum covers the content and is seeded by the previous batch's, s
 position.
 
 After a crash, an unsynced write can be truncated, or have sectors of zeros, since a file's size can be durable before
-its content. Anything else is corruption. To keep the two distinct, runs of zeros are masked: no complete batch contains
-a sector that is all zeros or one bit flip away from that.
+its content. Anything else is corruption. To keep the two distinct, the content is masked so that it has no long runs of
+zeros: no complete batch contains a sector that is all zeros or one bit flip away from that.
 """
 
 from __future__ import annotations

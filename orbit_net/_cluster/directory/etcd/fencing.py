@@ -1,9 +1,9 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
 A token is the revision of the actor's key plus an offset that is stored in the directory. Both only grow, so no clock
-is involved in the order of tokens while the directory lasts. Claims also raise the offset, so that the *level* (offset
-plus current revision) follows the wall clock in microseconds. A directory that has lost its latest history is behind
-the clock, and the next claim lifts it above every token that was issued before.
+is involved in the order of tokens while the directory lasts. A node that takes ownership of an actor also raises the
+offset, so that the *level* (offset plus current revision) follows the wall clock in microseconds. After a restore the
+level is behind the clock, and the next such update lifts it above every token that was issued before.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ _CLAIMANTS: Final = 5
 
 
 class Membership:
-    """Registers ``node`` at ``key`` and keeps its lease alive.
+    """Registers a cluster node in etcd at ``key``, under a lease that it keeps alive.
 
     ``written`` is called after each successful write of the registration. ``changed`` is called with STOPPED when the
     lease is lost, and with the node's status when it has registered again.

@@ -46,9 +46,9 @@ class EtcdNodeResolver(Openable):
     """A directory of nodes and actor owners in etcd, shared by all nodes of a namespace. Use it with ``async with``.
 
     Entering registers ``node`` under a lease that is kept alive, and exiting revokes the lease, which releases its
-    actors. A crashed node is removed when its lease expires; a restarted one replaces its previous incarnation
-    immediately. If this node loses its lease, subscribers see it as STOPPED, then as ACTIVE under a new lease, and its
-    earlier claims are void. While etcd is unreachable, cached lookups succeed and others raise :class:`OrbitTimeout`.
+    actors. A crashed node is removed when its lease expires; a restarted one replaces its old registration immediately.
+    If this node loses its lease, subscribers see it as STOPPED, then as ACTIVE under a new lease, and it no longer owns
+    its earlier actors. While etcd is unreachable, cached lookups succeed and others raise :class:`OrbitTimeout`.
 
     Args:
         endpoints: The targets of the etcd members.
@@ -104,7 +104,10 @@ class EtcdNodeResolver(Openable):
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
-        """Load the members, register the node if there is one, and start watching. Raises :class:`OrbitTimeout`."""
+        """Load the cluster's nodes from etcd, register this node if one was given, and watch for changes.
+
+        Raises :class:`OrbitTimeout` if etcd is unreachable.
+        """
         self._tasks.check_new()
         with opening("a resolver"):
             await self._client.open()
@@ -163,7 +166,7 @@ class EtcdNodeResolver(Openable):
 
     @property
     def node(self) -> NodeInfo | None:
-        """The registered node, or None if this resolver only does lookups."""
+        """The node that this resolver has registered in etcd, or None if it only does lookups."""
         return None if self._membership is None else self._membership.node
 
     @property
@@ -185,7 +188,7 @@ class EtcdNodeResolver(Openable):
         self._subscribers.notify(self.node.id, status)
 
     async def set_status(self, status: NodeStatus) -> None:
-        """Publish this node's status: DRAINING stops new placements on it, and STOPPED revokes its lease.
+        """Publish this node's status in etcd: DRAINING stops new actor placements, and STOPPED revokes its lease.
 
         Raises :class:`OrbitTimeout` if etcd is unreachable.
         """
@@ -287,9 +290,10 @@ class EtcdNodeResolver(Openable):
         return await self.resolve_elsewhere(reference, ())
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
-        """Like :meth:`resolve_addressable`, but never place the actor on a node in ``without``.
+        """Return the node that owns an actor, placing the actor if needed, but never on a node in ``without``.
 
-        If this node is in ``without``, it releases the actor first.
+        If this node is in ``without``, it first gives up its ownership of the actor. Raises like
+        :meth:`resolve_addressable`.
         """
         self._check()
         if self.node is not None and self.node.id in without:
@@ -297,7 +301,9 @@ class EtcdNodeResolver(Openable):
         return await self._ownership.resolve(reference, without)
 
     async def claim(self, reference: AddressableReference) -> ActorClaim | None:
-        """Return this node's right to run an actor, or None unless the actor is assigned to its current lease.
+        """Return this node's right to run an actor, with its fencing token.
+
+        Returns None unless etcd records the actor as owned by this node under its current membership lease.
 
         Raises :class:`LeaseExpired` if the node has no lease, and :class:`OrbitTimeout` if etcd is unreachable.
         """
@@ -330,25 +336,28 @@ class EtcdNodeResolver(Openable):
         return self._ownership.cached(reference)
 
     def disowned(self, reference: AddressableReference, node_id: NodeId, *, found: NodeId | None = None) -> None:
-        """Evict an actor from the cache, because its supposed owner has forwarded a message for it."""
+        """Evict an actor's cached owner, because that node forwarded an invocation instead of running it."""
         self._ownership.forget(reference)
 
     def forget(self, reference: AddressableReference) -> None:
-        """Evict an actor from the cache, so that the next lookup queries etcd."""
+        """Evict an actor's owner from the local cache, so that the next lookup queries etcd."""
         self._ownership.forget(reference)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Release an actor that this node owns."""
+        """Delete this node's ownership of an actor from etcd, so that any node may host the actor next."""
         self._check()
         incarnation = None if self._membership is None else self._membership.incarnation
         if incarnation is not None:
             await self._ownership.release(reference, incarnation)
 
     def node_status(self, node_id: NodeId, status: NodeStatus) -> None:
-        """Ignore a status announcement from a node: etcd is authoritative."""
+        """Ignore a status that another node announces directly: this directory takes node statuses only from etcd."""
 
     def others(self) -> tuple[NodeId, ...]:
-        """Return no nodes: etcd notifies the others of status changes."""
+        """Return the nodes to which this node must announce its status directly.
+
+        There are none, because all nodes learn of status changes by watching etcd.
+        """
         return ()
 
     def subscribe(self, change: NodeChange) -> Callable[[], None]:

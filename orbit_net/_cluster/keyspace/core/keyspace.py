@@ -56,7 +56,10 @@ class KeyspaceObserver(Protocol):
         """Called when a lease is granted, with its TTL in seconds, or revoked, with 0."""
 
     def on_restore(self, revision: int) -> None:
-        """Called after a snapshot has replaced the state, which was at ``revision``. May run on another thread."""
+        """Called after a Raft snapshot has replaced the key-value store's contents. May run on another thread.
+
+        ``revision`` is the store's revision before the restore.
+        """
 
 
 @set_module("orbit_net.keyspace")
@@ -84,21 +87,24 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """The current revision. An empty store is at revision 1."""
+        """The key-value store's current revision, as in etcd. An empty store is at revision 1."""
         return self.versions.revision
 
     def subscribe(self, observer: KeyspaceObserver) -> None:
-        """Notify ``observer`` of each change from now on."""
+        """Notify ``observer`` of each later change to the store's keys and leases."""
         self._observers = (*self._observers, observer)
 
     def unsubscribe(self, observer: KeyspaceObserver) -> None:
-        """Stop notifying ``observer``."""
+        """Stop notifying ``observer`` of changes to the key-value store."""
         self._observers = tuple(each for each in self._observers if each is not observer)
 
     # --- reading ---------------------------------------------------------------------------------
 
     def range(self, request: RangeRequest) -> RangeResponse:
-        """Read from the local state. Raises :class:`GRPCError` for a compacted or future revision."""
+        """Run an etcd range request on this node's state, which may be stale.
+
+        Raises :class:`GRPCError` for a compacted or future revision.
+        """
         self._finish_command()
         return read_range(self.versions, request)
 
@@ -115,7 +121,7 @@ class Keyspace:
     # --- as a state machine ----------------------------------------------------------------------
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply a committed key space command. Other commands are ignored.
+        """Apply a committed Raft command that holds an etcd write request. Other commands are ignored.
 
         Raises :class:`GRPCError`, without changing anything, where etcd would reject the request.
         """
@@ -177,7 +183,10 @@ class Keyspace:
         return write_parts(self.versions, self.leases)
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:
-        """Restore a snapshot in steps, replacing the state atomically at the end. Raises :class:`DecodeError`."""
+        """Replace the key-value store's contents with a Raft snapshot, yielding between steps.
+
+        The contents change atomically at the end. Raises :class:`DecodeError` for an invalid snapshot.
+        """
         versions, leases = MvccStore(), Leases()
         yield from read_parts(pieces, versions, leases)
         before, self.versions = self.versions, versions

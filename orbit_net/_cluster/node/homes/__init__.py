@@ -2,8 +2,9 @@
 
 The actors of transactions are divided into *shards* by a hash over the names of the founding nodes. The shards never
 change. Each has one *home*: a node, and the ID of that node's vote log. Every node stores the homes of all shards and
-exchanges them with the others, so none of this needs Raft or etcd. A node votes for an actor only if the record names
-its own log, which is how a lost log is told from a new one.
+exchanges them with the others, so none of this needs Raft or etcd. A node votes in a transaction only if the home of
+the actor's shard has the ID of its current vote log. So a node that has lost its disk cannot mistake an empty log for
+the real state.
 """
 
 from orbit_net._cluster.node.homes.directory import HomeDirectory

@@ -1,8 +1,8 @@
 """The rules by which nodes agree which node (the *home*) stores each shard of transactional actor state. No I/O.
 
-*Founding.* A node without a record proposes one shard per name in its ``[peers]``, which is where earlier releases put
-the state. The proposals become the record when all peers have made the same one. Fewer would not do: an empty node
-cannot tell a new cluster from one whose only informed member is down.
+*Founding.* Each node stores a *record*: the map from shard to home. A node without one proposes one shard per node in
+the ``[peers]`` section of its configuration. The proposal becomes the record once all peers have made the same one. A
+majority is not enough: an empty node cannot tell a new cluster from one whose only node with a record is down.
 
 *Changes.* Only a shard's new home changes its entry, after it has the state, and with a higher version. Nodes merge
 their records by keeping the highest version of each entry.

@@ -36,7 +36,10 @@ def match_entries(log: RaftLog, request: AppendEntriesRequest) -> dict[str, Any]
 
 
 def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:
-    """Install a leader's snapshot if it is ahead of the commit index, and return the fields of the response."""
+    """Install a leader's snapshot in a follower's Raft log, if it is ahead of the commit index.
+
+    Returns the fields of the follower's response to the InstallSnapshot request.
+    """
     if snapshot.index > log.commit:
         if log.term(snapshot.index) == snapshot.term:
             log.commit_to(snapshot.index)  # §7: retain the entries that follow
@@ -47,11 +50,11 @@ def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:
 
 @set_module("orbit_net.raft")
 class RaftLog:
-    """The in-memory Raft log. It starts after index ``base``, of which only the term is known.
+    """The in-memory Raft log. Entries up to index ``base`` are compacted; only the term of ``base`` is kept.
 
-    Invariants: ``base <= snapshot.index <= applied <= commit <= last_index`` and ``applied <= stable <= last_index``.
-    The snapshot may be ahead of ``base``, so that slightly lagging members need no snapshot. ``log_id`` identifies the
-    storage; it changes when a node loses its disk.
+    ``stable`` is the last index that is durable on this node. Invariants: ``base <= snapshot.index <= applied <= commit
+    <= last_index`` and ``applied <= stable <= last_index``. The snapshot may be ahead of ``base``, so that slightly
+    lagging members need no snapshot. ``log_id`` identifies the storage; it changes when a node loses its disk.
     """
 
     def __init__(self, snapshot: Snapshot, entries: Sequence[Entry] = (), *, log_id: int = 1) -> None:
@@ -83,7 +86,7 @@ class RaftLog:
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry, or ``base`` if the log is empty."""
+        """The index of the last Raft log entry, or of the last compacted one if no entries remain."""
         return self.base + len(self._entries)
 
     @property
@@ -112,7 +115,7 @@ class RaftLog:
         return tuple(self._entries[first - self.base - 1 : max(0, last - self.base)])
 
     def batch(self, first: int, max_entries: int, max_bytes: int) -> tuple[Entry, ...]:
-        """Return consecutive entries from ``first`` within the limits. The first entry is always included."""
+        """Return consecutive log entries from index ``first``, limited in count and bytes, but at least one."""
         start = first - self.base - 1
         entries = self._entries[start : start + max_entries]
         size = 0
@@ -124,13 +127,14 @@ class RaftLog:
         return tuple(entries)
 
     def up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends with this entry is at least as up to date as this one (§5.4.1)."""
+        """Return whether a candidate's log, given by its last entry, is at least as up to date as this (§5.4.1)."""
         return (term, index) >= (self.last_term, self.last_index)
 
     def conflict(self, index: int, term: int) -> int:
-        """Return the highest index up to ``index`` that can match a log which has ``term`` at ``index``.
+        """Return the highest index, up to ``index``, at which this log may still match another node's log.
 
-        Terms never decrease along a log, so entries with a higher term cannot match (end of §5.3).
+        The other log has ``term`` at ``index``. Terms never decrease along a log, so local entries with a higher term
+        cannot match. This lets the leader skip them after a rejected AppendEntries (Raft paper, end of §5.3).
         """
         index = min(index, self.last_index)
         while index > self.base and self.entry(index).term > term:
@@ -152,7 +156,7 @@ class RaftLog:
         return next(membership for at, membership in reversed(self._memberships) if at <= index)
 
     def names(self, node: str) -> bool:
-        """Whether ``node`` is a member in any membership that the log has."""
+        """Return whether ``node`` is a member in any cluster configuration that this Raft log still holds."""
         return any(node in membership.members for _, membership in self._memberships)
 
     @property
@@ -253,7 +257,7 @@ class RaftLog:
 
     @property
     def unstable(self) -> bool:
-        """Whether there is data to persist and no write is in progress."""
+        """Whether the log has entries or a snapshot to write to storage, and no write is in progress."""
         return self._persisting is None and (self.restored is not None or self.stable < self.last_index)
 
     def persist(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
@@ -263,7 +267,7 @@ class RaftLog:
         return snapshot, self.slice(self.stable + 1, self.last_index)
 
     def persisted(self) -> None:
-        """Mark the result of :meth:`persist` as durable, except entries that were replaced meanwhile."""
+        """Mark the data that :meth:`persist` returned as written to storage, except entries overwritten since."""
         self.stable = max(self.stable, self._persisting or 0)
         self._persisting = None
         self.installing = self.restored is not None

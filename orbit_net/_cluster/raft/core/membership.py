@@ -45,7 +45,7 @@ class Membership:
     def of(
         cls, voters: Iterable[str], learners: Iterable[str] = (), addresses: Mapping[str, str] | None = None
     ) -> Self:
-        """Return a membership that is not joint."""
+        """Return a Raft membership with the given voters and learners, outside joint consensus."""
         return cls(frozenset(voters), frozenset(learners), addresses=tuple(sorted((addresses or {}).items())))
 
     @property

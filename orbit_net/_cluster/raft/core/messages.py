@@ -46,7 +46,7 @@ class Entry:
     """A Raft log entry. One without ``command`` and ``membership`` is the no-op that starts a term (§8).
 
     ``timestamp`` is the leader's clock at creation, in Unix milliseconds. ``context`` carries the proposer's trace
-    context to other nodes and is not stored. The core reads neither.
+    context to other nodes and is not stored. Neither affects the Raft algorithm.
     """
 
     term: int
@@ -104,11 +104,11 @@ class _OnePiece(bytes):
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """A RequestVote request (figure 2), or with ``pre_vote`` a pre-vote request, which changes no node's term.
+    """A RequestVote request (Raft figure 2), or with ``pre_vote`` a pre-vote request, which changes no term.
 
-    ``transfer`` marks a leadership transfer, which overrides the leader lease (thesis §3.10). ``context`` is echoed in
-    the response. ``keeps_log`` is false if the sender persists no log. ``claim`` is an unconfirmed cluster ID that the
-    sender wants checked.
+    ``transfer`` marks an election for a leadership transfer, in which nodes vote although they have a leader (Raft
+    thesis §3.10). ``context`` is echoed in the response. ``keeps_log`` is false if the sender persists no log.
+    ``claim`` is a cluster ID (the random number that identifies a cluster) that the sender asks the voter to confirm.
     """
 
     term: int
@@ -124,18 +124,18 @@ class VoteRequest:
 
     @property
     def candidate_id(self) -> str:
-        """The ``sender``, under its name in figure 2 of the Raft paper."""
+        """The candidate that requests the vote. An alias of ``sender``, named as in the Raft paper."""
         return _NodeName(self.sender)
 
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """The response to a :class:`VoteRequest`. A granted pre-vote has the requested term.
+    """The response to a Raft :class:`VoteRequest`. A granted pre-vote carries the request's term, not the voter's.
 
     ``keeps_log`` is false if the voter persists no log, and ``newcomer`` is true if it started with an empty log and
-    has not caught up. ``claim`` echoes the request's cluster ID if that is correct. ``has_log`` informs a candidate
-    with an empty log that the voter has entries.
+    has not caught up. ``claim`` repeats the cluster ID that the candidate asked to have confirmed, if it is that of the
+    voter's cluster. ``has_log`` informs a candidate with an empty log that the voter has entries.
     """
 
     term: int
@@ -151,12 +151,12 @@ class VoteResponse:
 
     @property
     def vote_granted(self) -> bool:
-        """``granted``, under its name in figure 2 of the Raft paper."""
+        """Whether the vote was granted. An alias of ``granted``, named as in the Raft paper."""
         return self.granted
 
     @property
     def voter_id(self) -> str:
-        """The ``sender``, under its name in the protobuf message."""
+        """The node that answered the vote request. An alias of ``sender``, named as in the protobuf message."""
         return _NodeName(self.sender)
 
 
@@ -165,9 +165,9 @@ class VoteResponse:
 class AppendEntriesRequest:
     """An AppendEntries request (figure 2). A heartbeat has no entries.
 
-    ``context`` is echoed in the response. ``admitted_log`` notifies a member that started empty that its log,
-    identified by this ID, now counts towards quorums. The receiver sets ``keeps_log`` to false for a heartbeat of an
-    Orbit-RS leader.
+    ``context`` is echoed in the response. A member that starts with an empty log does not count towards quorums until
+    it has caught up; the leader then sends the ID of that member's log as ``admitted_log``. ``keeps_log`` is false if
+    the leader persists no log, as is assumed of a heartbeat from Orbit-RS.
     """
 
     term: int
@@ -183,7 +183,7 @@ class AppendEntriesRequest:
 
     @property
     def leader_id(self) -> str:
-        """The ``sender``, under its name in figure 2 of the Raft paper."""
+        """The leader that sent the request. An alias of ``sender``, named as in the Raft paper."""
         return _NodeName(self.sender)
 
 
@@ -212,7 +212,7 @@ class AppendEntriesResponse:
 
     @property
     def follower_id(self) -> str:
-        """The ``sender``, under its name in the protobuf message."""
+        """The follower that sent the response. An alias of ``sender``, named as in the protobuf message."""
         return _NodeName(self.sender)
 
 
@@ -284,7 +284,8 @@ class Ready:
     4. Restore the state machine from ``snapshot``, then apply ``committed`` in order. This may precede step 2,
        because all of it is already durable on this node or on a majority.
 
-    The core may be stepped between 2 and 3. Until ``advance``, further ``Ready`` objects have nothing to persist.
+    :class:`RaftCore` may process further messages and ticks between steps 2 and 3. Until ``advance``, further ``Ready``
+    objects have nothing to persist.
     """
 
     hard_state: HardState | None = None

@@ -269,8 +269,10 @@ class RaftCore:
         return self._append(command, self.log.membership.towards(target), timestamp)
 
     def read_index(self, token: int) -> None:
-        """Request a linearizable read (thesis §6.4); the result appears in ``Ready.reads``. Raises
-        :class:`NotLeader`.
+        """Request a linearizable read by the ReadIndex protocol (Raft thesis §6.4).
+
+        The result appears in the ``reads`` of a later :meth:`ready`. Raises :class:`NotLeader` on any other node than
+        the leader.
         """
         self._require_leader()
         self._reads.ask(token, early=self.log.commit < self.electorate.start)
@@ -327,7 +329,10 @@ class RaftCore:
     # --- time ------------------------------------------------------------------------------------
 
     def tick(self, now: float | None = None) -> None:
-        """Advance by one tick, and set the time to ``now`` (by default, the previous time plus one)."""
+        """Advance Raft's election and heartbeat timers by one tick.
+
+        ``now`` is the current monotonic time, measured in ticks; by default, the previous value plus one.
+        """
         self.now = self.now + 1 if now is None else now
         self._timer.tick(leads=self.role is Role.LEADER)
         self._bootstrap.tick()
@@ -723,7 +728,7 @@ class RaftCore:
 
     @property
     def has_ready(self) -> bool:
-        """Whether :meth:`ready` would return any work."""
+        """Whether :meth:`ready` has work to return: state to persist, messages to send, entries to apply or reads."""
         return bool(
             self._dirty
             or self._messages
@@ -743,7 +748,10 @@ class RaftCore:
         return self.log.unstable or not self._settled
 
     def ready(self) -> Ready:
-        """Return the pending work. :class:`Ready` describes the order in which to do it."""
+        """Return the pending work: state to persist, messages to send and entries to apply.
+
+        :class:`Ready` describes the order in which to do it.
+        """
         if self._reads.fresh:
             self._begin_reads()
         if self._dirty:
@@ -762,7 +770,10 @@ class RaftCore:
         return Ready(now if now != self._durable else None, entries, snapshot, *rest)
 
     def advance(self) -> None:
-        """Report that the last ``Ready`` has been persisted, so that its ``messages_after_persist`` may be sent."""
+        """Report that the state and log entries from the last :meth:`ready` call have been written to storage.
+
+        The messages that depend on that write, ``Ready.messages_after_persist``, may then be sent.
+        """
         if self._persisting is None:
             return
         self._durable, self._persisting = self._persisting, None

@@ -56,9 +56,9 @@ class DurableStorage:
     Acknowledged data is recovered completely, or :meth:`load` raises :class:`StorageDamaged` with a remedy. After the
     first disk error every call raises :class:`StorageError`, because the disk contents are unknown after a failed sync.
 
-    The first :meth:`load` migrates a directory of format 1 and keeps its files in the subfolder ``format-1``. A
-    directory with a newer format, or with unknown files and no log, is rejected with :class:`StorageError` and left
-    unchanged.
+    The first :meth:`load` migrates a directory in the first release's storage format (format 1) and keeps its files in
+    the subfolder ``format-1``. A directory with a newer format, or with unknown files and no log, is rejected with
+    :class:`StorageError` and left unchanged.
 
     Args:
         directory: The data directory. It is created if missing and locked against other processes.
@@ -193,7 +193,10 @@ class DurableStorage:
         return Snapshot(fields["index"], fields["term"], membership, _StoredData(stored))
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
-        """Persist the arguments and return once they are durable. Without a snapshot this takes one sync."""
+        """Write Raft's term and vote, a snapshot and log entries to disk, and return once they are durable.
+
+        Without a snapshot, this takes one ``fsync``.
+        """
         if hard_state is not None:
             self._hard_state = hard_state
         if snapshot is not None:
@@ -211,7 +214,7 @@ class DurableStorage:
         self.syncs += 1
 
     def compact(self, snapshot: Snapshot, first: int) -> None:
-        """Store the snapshot, and discard batches that have only entries before ``first``."""
+        """Store a Raft snapshot, and discard the log writes that hold only entries before index ``first``."""
         with self._switch:
             while self._batches and self._batches[0][1] < first:
                 self._batches.popleft()

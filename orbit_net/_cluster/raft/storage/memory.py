@@ -45,17 +45,20 @@ class Storage(Protocol):
     """The latest stored snapshot. Its data stays readable until a newer one is stored."""
 
     def load(self) -> Recovered:
-        """Return the stored state. Called once, before any other method."""
+        """Return the stored term, vote, snapshot and log entries. Called once, before any other method."""
         ...
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
-        """Persist the arguments. A snapshot replaces all entries; entries replace those at their index and above."""
+        """Durably store Raft's term and vote, a snapshot and log entries, whichever are given.
+
+        A snapshot replaces all stored entries. New entries replace the stored ones at their index and above.
+        """
         ...
 
     def compact(self, snapshot: Snapshot, first: int) -> None:
-        """Store a local snapshot. Entries before ``first`` may then be discarded.
+        """Store a snapshot of this node's state machine. Log entries before index ``first`` may then be discarded.
 
-        Iterate over its data only once. If that raises, propagate the exception and change nothing.
+        Iterate over ``snapshot.data`` only once. If the iteration raises, propagate the exception and change nothing.
         """
         ...
 
@@ -68,7 +71,7 @@ class Storage(Protocol):
 class MemoryStorage:
     """Raft storage in memory, for tests and for clusters that may lose their data when a majority restarts.
 
-    ``random`` is the source of the log ID.
+    ``random`` generates the ID of the log, by which a leader detects that a follower has lost its data.
     """
 
     blocking = False
@@ -81,7 +84,7 @@ class MemoryStorage:
         self._entries: list[Entry] = []
 
     def load(self) -> Recovered:
-        """Return the stored state."""
+        """Return the stored Raft state: term, vote, snapshot and log entries."""
         return Recovered(self._hard_state, self.snapshot, tuple(self._entries), self._empty, self._log_id)
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:

@@ -51,13 +51,15 @@ class TransactionConfig:
 class ParticipantConfig:
     """Timeouts and limits of one node's transaction participants. Times are seconds or :class:`~datetime.timedelta`.
 
-    One coordinator may use half of each in-doubt limit, two a third each, and so on, so that one that never decides
-    cannot block the others. Beyond its share, it gets retryable no votes.
+    A vote is *in doubt* from a yes until the coordinator's decision arrives. ``max_in_doubt`` and ``max_doubt_size``
+    are shared among coordinators, so that a stalled one cannot block the others: a single coordinator may use half, two
+    may use a third each, and so on. Beyond its share, a coordinator gets retryable no votes.
 
     Args:
         ask_initial: Delay before an in-doubt participant first queries the coordinator. It doubles each time.
         ask_max: Maximum delay between queries.
-        remembered: Finished transactions retained per coordinator, to detect duplicates. Older ones are rejected.
+        remembered: Finished transactions retained per coordinator, to detect duplicates. Messages for older
+            transactions are rejected.
         lock_timeout: Limit for waiting for a locked actor. Waiting for an older transaction ends sooner, after a few
             typical lock durations.
         max_waiting: Maximum transactions waiting for one actor.

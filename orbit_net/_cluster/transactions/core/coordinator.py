@@ -90,9 +90,10 @@ _RETAINED: Final = 1_000
 
 @set_module("orbit_net.transactions")
 class CoordinatorCore:
-    """The state machine for all transactions that one node coordinates. ``now`` is a monotonic time in seconds.
+    """The two-phase commit coordinator of one node, as a state machine without I/O or a clock.
 
-    Methods return a :class:`Step` for the driver to execute. ``transactions`` holds the unfinished ones.
+    Methods take ``now``, a monotonic time in seconds, and return a :class:`Step`: the log records that the caller must
+    persist and the messages that it must send. ``transactions`` holds the unfinished transactions.
     """
 
     # Deprecated names.
@@ -112,16 +113,19 @@ class CoordinatorCore:
     # --- application requests --------------------------------------------------------------------
 
     def next_number(self) -> int:
-        """Return a transaction number greater than any that this log has issued, independent of the clock.
+        """Return a new transaction sequence number, greater than all earlier ones of this coordinator's log.
 
-        Only the count of openings is persisted; each opening uses a higher range.
+        Numbers keep growing across restarts without a clock: the log counts how often it was opened, and each opening
+        starts a higher range.
         """
         return next(self._numbers)
 
     def begin(self, transaction_id: TransactionId, now: float, timeout: float | None = None) -> None:
-        """Register a new transaction, with ``timeout`` seconds for its votes.
+        """Start coordinating a new two-phase commit transaction.
 
-        Raises :class:`TransactionRefused` for another node's ID, a duplicate, or at ``max_transactions``.
+        ``timeout`` is how many seconds its prepare phase may wait for the participants' votes. Raises
+        :class:`TransactionRefused` if the transaction ID names another node as coordinator or is already in use, or if
+        ``config.max_transactions`` transactions are already unfinished.
         """
         self._own(transaction_id)
         if transaction_id in self.transactions or transaction_id in self.ended:
@@ -132,8 +136,10 @@ class CoordinatorCore:
         self._add(Transaction(transaction_id, timeout=chosen, deadline=now + config.idle_timeout, now=now))
 
     def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
-        """Add an operation. Raises :class:`TransactionRefused` once the commit has started, or at
-        ``max_operations``.
+        """Add an operation on an actor to a transaction.
+
+        Raises :class:`TransactionRefused` if the commit has started, or the transaction already has
+        ``config.max_operations`` operations.
         """
         transaction = self._known(transaction_id)
         if transaction.phase is not Phase.ACTIVE:
@@ -143,7 +149,7 @@ class CoordinatorCore:
         transaction.add(operation)
 
     def commit(self, transaction_id: TransactionId, now: float) -> CoordinatorStep:
-        """Start the prepare phase, as soon as earlier transactions on the same actors are decided.
+        """Start a transaction's prepare phase, as soon as earlier transactions on the same actors are decided.
 
         Raises :class:`TransactionRefused` if there are no operations or the commit was already requested.
         """
@@ -182,7 +188,7 @@ class CoordinatorCore:
     # --- participants' messages ------------------------------------------------------------------
 
     def vote(self, vote: Vote, now: float, *, sender: NodeId | None = None) -> CoordinatorStep:
-        """Process a vote from the node ``sender``.
+        """Process a participant's two-phase commit vote, received from the node ``sender``.
 
         Raises :class:`TransactionRefused` if the voter is not a participant or was not sent a Prepare.
         """
@@ -218,7 +224,10 @@ class CoordinatorCore:
         return Step() if transaction.waiting else self._decide(transaction, now)
 
     def acknowledge(self, acknowledge: Acknowledge, now: float) -> CoordinatorStep:
-        """Process an acknowledgement. Raises :class:`TransactionRefused` if its sender is not a participant."""
+        """Process a participant's acknowledgement of a commit or abort decision.
+
+        Raises :class:`TransactionRefused` if it does not come from a participant of the transaction.
+        """
         transaction = self._find(acknowledge.transaction_id)
         if transaction is None:
             return Step()
@@ -240,7 +249,7 @@ class CoordinatorCore:
         *,
         retryable: bool = False,
     ) -> CoordinatorStep:
-        """Report that a message could not be delivered, even with retries. This aborts an undecided transaction.
+        """Report that a message did not reach a participant despite retries. An undecided transaction aborts.
 
         The abort is ``retryable`` if the participant may be reachable later, as after a restart.
         """
@@ -254,10 +263,11 @@ class CoordinatorCore:
         return self._abort(transaction, Event.VETOED, f"failed to reach {participant}: {reason}", now)
 
     def status(self, transaction_id: TransactionId) -> TransactionState:
-        """Return the state of a transaction. An unknown one is ABORTED, and one of a different log is UNKNOWN.
+        """Return the state of a transaction, for a participant's status query.
 
-        Pass the result on only once earlier records are durable, like :attr:`Step.after`. Raises
-        :class:`TransactionRefused` for another node's transaction.
+        A transaction that the coordinator does not know is ABORTED (presumed abort), or UNKNOWN if it was started with
+        a different decision log. Send the result only after the log records of all earlier steps are durable. Raises
+        :class:`TransactionRefused` if another node coordinates the transaction.
         """
         self._own(transaction_id)
         transaction = self.get(transaction_id)
@@ -274,7 +284,7 @@ class CoordinatorCore:
     # --- timers and recovery ---------------------------------------------------------------------
 
     def due(self) -> float | None:
-        """Return when :meth:`tick` must next be called, or None."""
+        """Return the time of the next transaction timeout or resend, when :meth:`tick` must be called, or None."""
         timers = self._timers
         while timers and not self._counts(timers[0]):
             heapq.heappop(timers)
@@ -323,7 +333,7 @@ class CoordinatorCore:
 
     @renamed_keywords(records="stored")
     def recover(self, stored: StoredDecisions | Iterable[Decided | Failed], now: float) -> CoordinatorStep:
-        """Load the log's unfinished decisions, and resend them to their participants."""
+        """After a restart, load the logged commit decisions that are not yet acknowledged, and resend them."""
         stored = stored_decisions(stored)
         self.log_id = stored.log_id
         self._numbers = count((stored.opened << _NUMBERS) + 1)

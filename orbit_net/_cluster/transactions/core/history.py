@@ -30,7 +30,10 @@ _COORDINATORS: Final = 1_000
 
 @set_module("orbit_net.transactions")
 class ParticipantState(Enum):
-    """A participant's state of one transaction. PAST means that it finished too long ago to know the outcome."""
+    """The state of one transaction at a two-phase commit participant.
+
+    PAST means that the transaction is older than the participant's retained history, so its outcome is not known.
+    """
 
     __hash__ = object.__hash__  # Enum.__hash__ is a Python function, and this is a hot dict key
 

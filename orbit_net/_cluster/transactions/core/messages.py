@@ -23,7 +23,7 @@ _MAX_SECONDS: Final = (1 << 63) / 1_000
 
 @set_module("orbit_net.transactions")
 class VoteKind(IntEnum):
-    """A participant's possible responses to Prepare. The values match the protobuf enum."""
+    """A participant's possible votes in the prepare phase of two-phase commit. The values match the protobuf enum."""
 
     YES = 0
     NO = 1
@@ -46,12 +46,12 @@ class StateKind(IntEnum):
 
     @property
     def commits(self) -> bool:
-        """Whether the decision is to commit. False for FAILED and UNKNOWN."""
+        """Whether this transaction state means that the decision is to commit. False for FAILED and UNKNOWN."""
         return self in (StateKind.COMMITTING, StateKind.COMMITTED)
 
     @property
     def aborts(self) -> bool:
-        """Whether the decision is to abort. False for FAILED and UNKNOWN."""
+        """Whether this transaction state means that the decision is to abort. False for FAILED and UNKNOWN."""
         return self in (StateKind.ABORTING, StateKind.ABORTED, StateKind.TIMED_OUT)
 
 
@@ -70,9 +70,10 @@ class TransactionState:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionVote:
-    """A participant's vote and its reason. UNCERTAIN requests that the Prepare be sent again.
+    """A participant's vote in two-phase commit (yes, no or uncertain), with its reason.
 
-    After a ``retryable`` no, another attempt may succeed. ``state`` is the actor's state as JSON, if it was read.
+    An UNCERTAIN vote asks the coordinator to send the Prepare again. After a ``retryable`` no, a new attempt at the
+    transaction may succeed. ``state`` is the actor's state as JSON, if the transaction asked to read it.
     """
 
     kind: VoteKind
@@ -230,7 +231,7 @@ class Prepare:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """A participant's response to :class:`Prepare`."""
+    """A participant's two-phase commit vote, sent to the coordinator in response to :class:`Prepare`."""
 
     transaction_id: TransactionId
     participant: AddressableReference
@@ -257,7 +258,7 @@ class Abort:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Acknowledge:
-    """A participant's confirmation that it has executed a decision, or its reason why it never can."""
+    """A participant's response to a commit or abort decision: it was applied, or the reason why it never can be."""
 
     transaction_id: TransactionId
     participant: AddressableReference
@@ -276,7 +277,7 @@ class QueryStatus:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class StatusResponse:
-    """The response to :class:`QueryStatus`."""
+    """The state of a transaction, sent in response to :class:`QueryStatus`."""
 
     transaction_id: TransactionId
     state: TransactionState
@@ -285,7 +286,7 @@ class StatusResponse:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class Read:
-    """The coordinator's request for an actor's committed state. It takes no lock."""
+    """A transaction coordinator's request for an actor's committed state. It does not lock the actor."""
 
     transaction_id: TransactionId
 

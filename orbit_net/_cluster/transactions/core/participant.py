@@ -117,9 +117,10 @@ class _Doubt:
 
 @set_module("orbit_net.transactions")
 class ParticipantCore:
-    """The state machine for all transaction participants of one node. ``now`` is a monotonic time in seconds.
+    """The two-phase commit participants (actors) of one node, as a state machine without I/O or a clock.
 
-    Methods return a :class:`Step`, whose messages include the response to the coordinator. Actor keys are in text form.
+    Methods take ``now``, a monotonic time in seconds, and return a :class:`Step`: the log records that the caller must
+    persist and the messages that it must send. Actor keys must be in text form (:func:`as_text`).
 
     Args:
         node: This node's ID.
@@ -184,17 +185,20 @@ class ParticipantCore:
         return json_of("the state", self._behaviour(actor).initial(actor)) if text is None else text
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
-        """Return a transaction's state at one actor."""
+        """Return whether a transaction is unknown, prepared, committed, aborted or too old to tell at one actor."""
         name = (actor, transaction_id)
         return ParticipantState.PREPARED if name in self._votes else self._history.standing(name)
 
     def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
-        """Return a transaction's state at one actor, or None. Pass it on only once earlier records are durable."""
+        """Return a transaction's state at one actor, for a status query, or None if the actor does not know it.
+
+        Send the result only after the log records of all earlier steps are durable.
+        """
         kind = _STATES.get(self.standing(as_text(actor), transaction_id))
         return None if kind is None else TransactionState(kind)
 
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
-        """Return the actors that know of a transaction."""
+        """Return the local actors that have prepared a transaction or still retain its outcome."""
         doubt = self._doubts.get(transaction_id)
         return [*(doubt.actors if doubt else ()), *self._history.actors_of(transaction_id)]
 
@@ -209,7 +213,10 @@ class ParticipantCore:
         return list(self._doubts)
 
     def is_left_alone(self, transaction_id: TransactionId) -> bool:
-        """Return whether a transaction has been in doubt so long that status queries back off to ``ask_max``."""
+        """Return whether a prepared transaction has waited unusually long for its coordinator's decision.
+
+        That is the case once the backoff between status queries to the coordinator has reached ``config.ask_max``.
+        """
         doubt = self._doubts.get(transaction_id)
         return doubt is not None and doubt.delay >= self.config.ask_max
 
@@ -222,7 +229,11 @@ class ParticipantCore:
         operations: Sequence[TransactionOperation],
         now: float,
     ) -> ParticipantStep:
-        """Vote on one actor's operations: in the returned step, or in a later one if the actor is locked."""
+        """Prepare a transaction's operations on one actor, and vote on them.
+
+        The vote is among the messages of the returned step, or of a later step if another transaction has locked the
+        actor.
+        """
         actor = as_text(actor)
         name = (actor, transaction_id)
         match _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]:
@@ -244,7 +255,7 @@ class ParticipantCore:
         return self._obey((as_text(actor), transaction_id), _Order.ABORT, reason or "aborted", now)
 
     def on_status(self, transaction_id: TransactionId, state: TransactionState, now: float) -> ParticipantStep:
-        """Process the coordinator's response to a status query. An undecided state changes nothing."""
+        """Commit or abort an in-doubt transaction as its coordinator reports. An undecided state changes nothing."""
         # Ignore a duplicate response. After "still preparing", the query is repeated later.
         doubt = self._doubts.get(transaction_id)
         if doubt is None or not (state.kind.commits or state.kind.aborts):
@@ -388,7 +399,7 @@ class ParticipantCore:
         return state
 
     def due(self) -> float | None:
-        """Return when :meth:`tick` must next be called, or None."""
+        """Return the time of the next lock timeout or status query, when :meth:`tick` must be called, or None."""
         timers = self._timers
         while timers and not timers[0][2].actors:
             heapq.heappop(timers)

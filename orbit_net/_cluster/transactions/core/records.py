@@ -59,7 +59,7 @@ class Voted:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """A participant's record of a commit: the prepared state becomes the actor's state."""
+    """A participant's log record of a committed transaction: the prepared state becomes the actor's state."""
 
     actor: AddressableReference
     transaction_id: TransactionId
@@ -107,9 +107,10 @@ KeptRecord: TypeAlias = VoteRecord | Kept | Known
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class StoredDecisions:
-    """The contents of a transaction coordinator's log: its unfinished and failed commit decisions.
+    """The contents of a two-phase commit coordinator's log.
 
-    ``log_id`` is the log's random ID, and ``opened`` counts its openings, including this one.
+    It has the commit decisions that are not yet acknowledged, and those that a participant could not apply. ``log_id``
+    is the log's random ID, and ``opened`` is how often the log has been opened, including this time.
     """
 
     log_id: int
@@ -144,7 +145,8 @@ def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> St
 class Stored:
     """The contents of the transaction participants' log: actor states as JSON, in-doubt votes and recent commits.
 
-    ``horizons`` has the highest pruned transaction position, by coordinator and decision log ID.
+    Old commits are dropped from this history. ``horizons`` has the sequence number of the newest dropped transaction
+    for each coordinator and ID of that coordinator's log.
     """
 
     states: Mapping[AddressableReference, str] = field(default_factory=dict)

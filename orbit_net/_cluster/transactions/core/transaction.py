@@ -35,7 +35,7 @@ class Phase(Enum):
 
 
 class Event(Enum):
-    """The events that move a transaction to its next phase."""
+    """The events that move a two-phase commit transaction to its next phase at the coordinator."""
 
     __hash__ = object.__hash__  # as for Phase
 
