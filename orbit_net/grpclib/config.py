@@ -39,7 +39,7 @@ def channel_settings(config: Configuration | None, authority: str | None = None)
 
 
 def server_settings(config: Configuration | None = None) -> ServerSettings:
-    """Return server settings that tolerate what grpclib's server does: slow readers and frequent pings."""
+    """Return server settings that accept slow readers and frequent pings, as grpclib's server does."""
     config = (config or Configuration()).__for_server__()
     private = _private(config)
     return ServerSettings(

@@ -237,5 +237,5 @@ def write_field_mask(paths: list[str]) -> str:
     """Return the paths of a FieldMask as one string."""
     for path in paths:
         if "," in path or _snake_case(camel_case(path)) != path:
-            raise Invalid(f"the path {path!r:.80} has no lowerCamelCase form that reads back the same")
+            raise Invalid(f"the path {path!r:.80} does not round-trip through FieldMask's lowerCamelCase JSON form")
     return ",".join(map(camel_case, paths))

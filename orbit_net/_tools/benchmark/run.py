@@ -44,7 +44,7 @@ class Run:
         self._open: dict[int, float] = {}
 
     async def run(self) -> None:
-        """Run until the last call has finished. After a cancellation, the results so far remain available."""
+        """Run the benchmark until its last call has finished. If cancelled, the partial results remain available."""
         self._now = clock()
         self._began = self._now()
         callers = int(min(self.load.concurrency, self.load.most))

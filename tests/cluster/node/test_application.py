@@ -104,7 +104,7 @@ def test_a_node_that_is_made_already(config):
         ("shop.inner:x", "module 'shop.inner' was not found in "),
         ("shop:number", "5 is neither a service nor an actor class"),
         ("shop:mixed", "Counter is an actor class"),
-        ("shop:of_config", "of_config cannot be called: it needs a node configuration"),
+        ("shop:of_config", "the application factory of_config cannot be called: it needs a node configuration"),
         ("shop:late", "the factory late is an async function"),
     ],
 )

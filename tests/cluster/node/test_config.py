@@ -144,7 +144,10 @@ tick = "soon"
             {"node": {"name": "a"}, "security": {"private_key": "k"}},
             "security: private_key and password require a certificate",
         ),
-        ({"node": {"name": "a"}, "raft": {"tick": 1}}, "raft: tick 1, heartbeat_interval 0.05 and election_timeout"),
+        (
+            {"node": {"name": "a"}, "raft": {"tick": 1}},
+            "raft: invalid RaftConfig: tick 1, heartbeat_interval 0.05 and election_timeout",
+        ),
         ({}, "node.name is missing: set it in the file or with $ORBIT_NET_NODE_NAME"),
     ],
 )
