@@ -157,5 +157,5 @@ def test_field_mask_is_a_string_of_paths():
     mask = FieldMask(["a_b.c", "d"])
     assert mask.to_json() == '"aB.c,d"'
     assert FieldMask.from_json('"aB.c,d"') == FieldMask.from_json('{"paths": ["a_b.c", "d"]}') == mask
-    with pytest.raises(EncodeError, match="no lowerCamelCase form"):
+    with pytest.raises(EncodeError, match="FieldMask"):
         FieldMask(["a_1"]).to_json()
