@@ -57,7 +57,9 @@ class Invoker:
         self._here = here
         self._deadlocks = deadlocks
         self._running = False
-        self._stopped = anyio.Event()
+        self._stopped = False
+        self._backing_off: dict[anyio.Event, None] = {}
+        """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
 
     def start(self) -> None:
@@ -67,7 +69,9 @@ class Invoker:
     def stop(self) -> None:
         """Stop accepting and retrying invocations. Does not wait."""
         self._running = False
-        self._stopped.set()
+        self._stopped = True
+        for wakeup in self._backing_off:
+            wakeup.set()
 
     def close(self) -> None:
         """Fail the invocations that wait for a local actor. Does not wait."""
@@ -133,10 +137,16 @@ class Invoker:
             from orbit_net._cluster.actors.actor_stats import emit_retry  # noqa: PLC0415 - loaded only when observed
 
             emit_retry(invocation, attempts, reason)
-        with anyio.move_on_after(
-            min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
-        ):
-            await self._stopped.wait()
+        delay = min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
+        wakeup = anyio.Event()
+        if self._stopped:
+            wakeup.set()
+        self._backing_off[wakeup] = None
+        try:
+            with anyio.move_on_after(delay):
+                await wakeup.wait()
+        finally:
+            del self._backing_off[wakeup]
 
     def _check(
         self, invocation: Invocation, until: float, last: OrbitError | None, earliest: float, *, may_have_run: bool
