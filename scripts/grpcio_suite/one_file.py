@@ -2,6 +2,7 @@
 
 import faulthandler
 import json
+import signal
 import socket
 import sys
 from fnmatch import fnmatchcase
@@ -52,6 +53,7 @@ def main():
         sys.exit("refusing to run: this network namespace has other interfaces than loopback")
     if ("+orbit" in find_spec("grpc").origin) == job["real"]:
         sys.exit("refusing to run: 'import grpc' would import the wrong implementation")
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it, and children inherit that
     options = ["-q", "--tb=short", "-c", "/dev/null", "--rootdir=.", "--noconftest", "-p", "no:cacheprovider"]
     options += ["--assert=plain", "-p", "pytest_timeout", f"--timeout={_TEST_SECONDS}", "-k", job["k"]]
     with open(job["report"], "a") as report:

@@ -188,6 +188,8 @@ def test_anyio_socket_provider():
 @relies_on("_must_rewrite")
 def test_pytest_rewrite_marks(pytestconfig):
     """testing/pytest.py: reads which modules pytest has marked for assertion rewriting."""
+    if pytestconfig.getoption("assertmode") == "plain":
+        pytest.skip("not applicable: assertions are not rewritten in this run")
     assert isinstance(pytestconfig.pluginmanager.rewrite_hook._must_rewrite, set)
 
 

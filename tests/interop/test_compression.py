@@ -32,8 +32,8 @@ def inflated(monkeypatch):
         seen.append(encoding)
         return inflate(message, encoding, *rest)
 
-    for module in ("client.response_reader", "server.call"):
-        monkeypatch.setattr(f"orbit_net.{module}.decompress", decompress)
+    for module in ("client.call", "server.call"):
+        monkeypatch.setattr(f"orbit_net._rpc.{module}.decompress", decompress)
     return seen
 
 

@@ -22,7 +22,7 @@ def test_every_branch_of_the_core_is_taken(tmp_path):
     ]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     run = subprocess.run(
-        [*coverage, "run", "--branch", data, "--source=orbit_net.raft", "-m", "pytest", *options, *tests],
+        [*coverage, "run", "--branch", data, "--source=orbit_net._cluster.raft", "-m", "pytest", *options, *tests],
         cwd=HERE.parents[1],
         env=environment,
         capture_output=True,
