@@ -33,6 +33,7 @@ LOGGERS: Final = (
     "orbit_net.containment",
     "orbit_net.directory",
     "orbit_net.disk",
+    "orbit_net.grpcio",
     "orbit_net.grpclib",
     "orbit_net.interceptor",
     "orbit_net.messaging",

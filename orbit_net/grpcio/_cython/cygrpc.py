@@ -65,6 +65,9 @@ class _EOF:
     def __repr__(self) -> str:
         return "<grpc.aio.EOF>"
 
+    def __reduce__(self) -> str:
+        return "EOF"  # compared by identity, so a copy is the object itself
+
 
 EOF: Final = _EOF()
 """Returned by ``read()`` at the end of a stream."""
