@@ -66,13 +66,13 @@ test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
 test-all: test-ci ## run everything that make test leaves out
-	$(MAKE) -o dist/wheel mutants connect-conformance freethreaded
+	$(MAKE) -o dist/wheel mutants invocations connect-conformance freethreaded
 	$(MAKE) -o dist/wheel interpreters TIER=slow
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
 test-ci: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run the part of test-all that CI has time for
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors invocations pure-check demos TIER=quick
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors pure-check demos TIER=quick
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests

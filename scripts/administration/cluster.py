@@ -181,9 +181,13 @@ class Cluster:
         clerk = AddressableReference("Clerk", key_of(random.randrange(30)))
         with anyio.fail_after(_CALL):
             invocation = Invocation(clerk, method, json.dumps(arguments))
-            return invoke._value(
-                await invoke._ask(self._any_address(), ConnectionOptions(plaintext=True), invocation, "the result")
-            )
+            try:
+                answer = await invoke._ask(
+                    self._any_address(), ConnectionOptions(plaintext=True), invocation, "a result"
+                )
+            except ExceptionGroup as group:  # from the command's task group, which has one task that can fail
+                raise group.exceptions[0] from None
+            return invoke._value(answer)
 
     async def put(self, key: bytes) -> None:
         async with Channel(self._any_address()) as channel:

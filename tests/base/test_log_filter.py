@@ -139,7 +139,7 @@ def test_every_logger_has_the_filter():
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("getLogger") and path.stem != "filter"
     }
-    assert used - {"hpack"} == set(LOGGERS)
+    assert used - {"hpack", "grpc"} == set(LOGGERS)  # those two are only configured, never logged to
     for name in LOGGERS:
         assert [type(one) for one in logging.getLogger(name).filters].count(PrintableRecords) == 1
 

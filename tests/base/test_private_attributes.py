@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 import re
+import ssl
 import sys
 import threading
 from enum import Enum
@@ -183,6 +184,15 @@ def test_hpack_tables():
 def test_anyio_socket_provider():
     """_rpc/transport/socket_stream.py: implements this property to get anyio's socket attributes."""
     assert anyio.abc.SocketStream._raw_socket.__isabstractmethod__
+
+
+@relies_on("_test_decode_cert")
+def test_ssl_parses_a_certificate_file(tmp_path):
+    """grpcio/_server_credentials.py: reads the host names of a server's certificates, to choose one by SNI."""
+    path = tmp_path / "invalid.pem"
+    path.write_text("no certificate")
+    with pytest.raises(ssl.SSLError, match="PEM"):
+        ssl._ssl._test_decode_cert(str(path))
 
 
 @relies_on("_must_rewrite")

@@ -122,7 +122,7 @@ def test_the_examples_of_help(project: Path, capsys: pytest.CaptureFixture[str])
     with pytest.raises(SystemExit):
         main(["gen", "--help"])
     examples = re.findall(r"^  orbit-net (gen .*?)  +(\S.*)$", capsys.readouterr().out, re.MULTILINE)
-    (package, importing), (on_path, importing_there), (check, _) = examples
+    (package, importing), (on_path, importing_there), (check, _), (grpcio, importing_pb2) = examples
     assert main(package.split()) == 0
     _run(importing, project)
     assert main(check.split()) == 0
@@ -130,3 +130,6 @@ def test_the_examples_of_help(project: Path, capsys: pytest.CaptureFixture[str])
     assert main(check.split()) == 1
     assert main(on_path.split()) == 0
     _run(importing_there, project / "generated")
+    shutil.rmtree("protos/logging")  # as with protoc, that style cannot have a package named like a standard module
+    assert main(grpcio.split()) == 0
+    _run(importing_pb2, project)

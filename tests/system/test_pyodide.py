@@ -23,7 +23,7 @@ server streaming: ['1: hello, Bob', '2: hello, Bob', '3: hello, Bob']
 client streaming: Hello, Ada and Bob
 both streaming:   Hello, Cyd
 both streaming:   Hello, Dee
-refused:          INVALID_ARGUMENT - nobody has no name
+refused:          INVALID_ARGUMENT - the name is empty
 """
 
 ELSEWHERE = """

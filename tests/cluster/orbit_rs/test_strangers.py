@@ -108,7 +108,7 @@ async def test_a_node_that_must_say_who_it_is_and_does_not_gets_nothing(version)
         async with OrbitRsNode(version) as peer:
             async with node_with(peer, connect_timeout=0.1, greeting_wait=0.01, **settings) as node:
                 # Before it was connected once, it can only say that it was not.
-                await until_begun(partial(ask, node), lambda: "identify itself" in said[-1], first=0.3)
+                await until_begun(partial(ask, node), lambda: "handshake" in said[-1], first=0.3)
             assert asked(peer)[1] == 0
 
 

@@ -388,7 +388,7 @@ async def test_an_oversized_message(victim):
 
 @pytest.mark.parametrize("kind", ["empty messages", "deep", "broken"])
 async def test_hostile_protobuf(victim, kind):
-    """CVE-2025-4565: messages that cost more to parse than to send; INTERNAL, at a linear cost."""
+    """CVE-2025-4565: messages that cost more to parse than to send are rejected at a linear cost."""
     data = {
         # routed_unicast_target.target, 100,001 times
         "empty messages": lambda: _wrap(3, _wrap(2, b"\x0a\x00" * 120_000)),
@@ -402,7 +402,9 @@ async def test_hostile_protobuf(victim, kind):
                     async with channel.request("/v.V/Parse", Cardinality.UNARY_UNARY, bytes, bytes, timeout=10) as call:
                         await call.send_message(data, end=True)
                         await call.recv_message()
-                assert caught.value.status is Status.INTERNAL
+                assert caught.value.status is (
+                    Status.RESOURCE_EXHAUSTED if kind == "empty messages" else Status.INTERNAL
+                )
 
 
 def _wrap(number, data):
