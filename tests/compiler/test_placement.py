@@ -131,5 +131,7 @@ def test_the_examples_of_help(project: Path, capsys: pytest.CaptureFixture[str])
     assert main(on_path.split()) == 0
     _run(importing_there, project / "generated")
     shutil.rmtree("protos/logging")  # as with protoc, that style cannot have a package named like a standard module
+    Path("protos/greeter.proto").write_text('syntax = "proto3"; message Hello {}')
+    shutil.rmtree("protos/deep")
     assert main(grpcio.split()) == 0
     _run(importing_pb2, project)

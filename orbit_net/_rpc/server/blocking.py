@@ -6,7 +6,7 @@ import re
 from collections.abc import Coroutine, Generator, Iterable, Iterator
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, unwrap
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
 from orbit_net._base.aio.user_errors import close_iterator
 from orbit_net._rpc.server.threads import HandlerThread
@@ -14,11 +14,13 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
+    from types import CoroutineType
 
     from grpclib.const import Cardinality
 
     from orbit_net._rpc.server.call import ServerStream
 
+Arguments = ParamSpec("Arguments")
 Owner = TypeVar("Owner")
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
@@ -33,19 +35,17 @@ _NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (
 @overload
 def blocking(  # type: ignore[overload-overlap]
     method: Callable[[Owner, Iterator[Request]], Iterator[Reply]], /
-) -> Callable[[Owner, ServerStream[Request, Reply]], AsyncIterator[Reply]]: ...
+) -> Callable[..., AsyncIterator[Reply]]: ...
 @overload
 def blocking(
     method: Callable[[Owner, Iterator[Request]], Reply], /
-) -> Callable[[Owner, AsyncIterator[Request]], Coroutine[Any, Any, Reply]]: ...
+) -> Callable[..., CoroutineType[Any, Any, Reply]]: ...
 @overload
 def blocking(  # type: ignore[overload-overlap]
-    method: Callable[[Owner, Request], Iterator[Reply]], /
-) -> Callable[[Owner, Request], AsyncIterator[Reply]]: ...
+    method: Callable[Arguments, Iterator[Reply]], /
+) -> Callable[Arguments, AsyncIterator[Reply]]: ...
 @overload
-def blocking(
-    method: Callable[[Owner, Request], Reply], /
-) -> Callable[[Owner, Request], Coroutine[Any, Any, Reply]]: ...
+def blocking(method: Callable[Arguments, Reply], /) -> Callable[Arguments, CoroutineType[Any, Any, Reply]]: ...
 def blocking(method: Any, /) -> Any:
     """Mark a ``def`` method of a service as blocking, so that it always runs in a thread.
 
