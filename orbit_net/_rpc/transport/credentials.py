@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import ssl
@@ -111,6 +112,10 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig) -> None:
     except ssl.SSLError as error:
         raise ConfigurationError(_describe_pair(error, certificate, key, config.password)) from error
     except (OSError, ValueError) as error:
+        if getattr(error, "errno", None) == errno.ESPIPE:  # with a pipe, ssl reports this in place of the cause
+            causes = "one of them is invalid" + ("" if config.password is None else ", or the password is wrong")
+            text = f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}, or {causes}"
+            raise ConfigurationError(text) from None
         raise ConfigurationError(f"the certificate {_name(certificate)} is unusable: {error}") from error
 
 
