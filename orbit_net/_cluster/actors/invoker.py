@@ -57,7 +57,6 @@ class Invoker:
         self._here = here
         self._deadlocks = deadlocks
         self._running = False
-        self._stopped = False
         self._backing_off: dict[anyio.Event, None] = {}
         """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
@@ -69,7 +68,6 @@ class Invoker:
     def stop(self) -> None:
         """Stop accepting and retrying invocations. Does not wait."""
         self._running = False
-        self._stopped = True
         for wakeup in self._backing_off:
             wakeup.set()
 
@@ -139,7 +137,7 @@ class Invoker:
             emit_retry(invocation, attempts, reason)
         delay = min(self.settings.backoff.delay(attempts, self._random), until - anyio.current_time())
         wakeup = anyio.Event()
-        if self._stopped:
+        if not self._running:
             wakeup.set()
         self._backing_off[wakeup] = None
         try:
