@@ -12,6 +12,8 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+INT_MAX: Final = 2**31 - 1
+"""The value of a grpcio option that means "never" or "no limit"."""
 CODE_OF: Final = {status: StatusCode[status.name] for status in Status}
 STATUS_OF: Final = {code: status for status, code in CODE_OF.items()}
 ENCODING_OF: Final[dict[Any, str]] = {

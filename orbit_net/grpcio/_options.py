@@ -14,7 +14,7 @@ from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, KeepaliveSettings, RetrySettings, ServiceConfig
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
-from orbit_net.grpcio._common import ENCODING_OF, decode, options_of, unsupported
+from orbit_net.grpcio._common import ENCODING_OF, INT_MAX, decode, options_of, unsupported
 from orbit_net.grpcio._types import LocalConnectionType
 from orbit_net.status import Status
 
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.grpcio")
 
-_INT_MAX: Final = 2**31 - 1
-"""grpcio's value for "never" and "no limit"."""
-
 
 class _Tls(Credentials):
     """Like grpcio, matches the common name of a server's certificate that has no DNS names."""
@@ -42,7 +39,7 @@ class _Tls(Credentials):
 
 
 def _size(value: int) -> int:
-    return _INT_MAX if value < 0 else min(value, _INT_MAX)
+    return INT_MAX if value < 0 else min(value, INT_MAX)
 
 
 def _seconds(milliseconds: int) -> float:
@@ -50,7 +47,7 @@ def _seconds(milliseconds: int) -> float:
 
 
 def _period(milliseconds: int) -> float | None:
-    return None if milliseconds >= _INT_MAX else _seconds(milliseconds)
+    return None if milliseconds >= INT_MAX else _seconds(milliseconds)
 
 
 def _encodings(bits: int) -> tuple[str, ...]:

@@ -9,11 +9,9 @@ from typing import Any, Final
 from orbit_net._rpc.http2 import FloodLimits, LifeSettings, PatienceSettings, ServerKeepaliveSettings
 from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.settings import ServerSettings
-from orbit_net.grpcio._common import ENCODING_OF
+from orbit_net.grpcio._common import ENCODING_OF, INT_MAX
 from orbit_net.grpcio._types import Compression
 
-_INT_MAX: Final = 2**31 - 1
-"""grpcio's value for no limit, and for never."""
 _MAX_STREAMS: Final = 10_000
 """grpcio has no default limit on the calls of a connection. This one is far above honest use."""
 _FLOOD: Final = FloodLimits(resets=_MAX_STREAMS, resets_per_second=1_000.0)
@@ -37,12 +35,12 @@ def _number(options: dict[str, Any], name: str, default: int) -> int:
     return default if value is None or isinstance(value, str) else int(value)
 
 
-def _seconds(options: dict[str, Any], name: str, default: int = _INT_MAX) -> float:
+def _seconds(options: dict[str, Any], name: str, default: int = INT_MAX) -> float:
     milliseconds = _number(options, name, default)
-    return math.inf if milliseconds >= _INT_MAX else max(milliseconds, 1) / 1_000
+    return math.inf if milliseconds >= INT_MAX else max(milliseconds, 1) / 1_000
 
 
-def _optional_seconds(options: dict[str, Any], name: str, default: int = _INT_MAX) -> float | None:
+def _optional_seconds(options: dict[str, Any], name: str, default: int = INT_MAX) -> float | None:
     seconds = _seconds(options, name, default)
     return None if seconds == math.inf else seconds
 
@@ -68,16 +66,16 @@ def settings_of(options: dict[str, Any], compression: Compression | None) -> Ser
     # Without strikes, grpcio allows any number of early pings.
     strikes = _number(options, "http2.max_ping_strikes", 2)
     return ServerSettings(
-        max_receive_message=_INT_MAX if receive < 0 else min(receive, _INT_MAX),
+        max_receive_message=INT_MAX if receive < 0 else min(receive, INT_MAX),
         max_send_message=None if send < 0 else send,
-        max_concurrent_streams=min(streams, _INT_MAX) if streams > 0 else _MAX_STREAMS,
-        max_header_list=min(max(headers, 1_024), _INT_MAX),
-        stream_window=min(max(_number(options, "http2.lookahead_bytes", 262_144), 64), _INT_MAX),
+        max_concurrent_streams=min(streams, INT_MAX) if streams > 0 else _MAX_STREAMS,
+        max_header_list=min(max(headers, 1_024), INT_MAX),
+        stream_window=min(max(_number(options, "http2.lookahead_bytes", 262_144), 64), INT_MAX),
         compression=encoding if encoding in accepted else None,
         accept_compression=tuple(accepted),
         flood=_FLOOD,
         connections=ConnectionLimits(
-            total=max(_number(options, "max_allowed_incoming_connections", _INT_MAX), 1), per_peer=_INT_MAX
+            total=max(_number(options, "max_allowed_incoming_connections", INT_MAX), 1), per_peer=INT_MAX
         ),
         keepalive=ServerKeepaliveSettings(
             time=_optional_seconds(options, "keepalive_time_ms", 7_200_000),
