@@ -119,7 +119,7 @@ class CallChannels(Openable):
         return len(self._channels)
 
     def __repr__(self) -> str:
-        return f"<CallChannels to {', '.join(self._channels) or 'nobody'}>"
+        return f"<CallChannels to {', '.join(self._channels) or 'no peers'}>"
 
 
 @set_module("orbit_net.raft")
