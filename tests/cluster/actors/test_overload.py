@@ -47,7 +47,7 @@ class Storm:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
-@pytest.mark.parametrize("count", [1_500, pytest.param(20_000, marks=[pytest.mark.stress, pytest.mark.timeout(360)])])
+@pytest.mark.parametrize("count", [1_500, pytest.param(20_000, marks=pytest.mark.stress)])
 async def test_a_storm_is_over_with_its_callers(near, count):
     """When the last of them has an answer or has given up, the next one has its turn at once."""
     Slow.turns = 0
