@@ -1,0 +1,1 @@
+"""Stores for the state and reminders of durable actors."""
