@@ -7,6 +7,7 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ from orbit_net.reflection import Reflection
 from orbit_net.server import Server
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
     from contextlib import AbstractAsyncContextManager
 
     from orbit_net._cluster.node.config import NodeConfig
@@ -53,7 +55,7 @@ def new_node(config: NodeConfig, application: Any = None) -> OrbitNode:
     ``application`` may also be a function that returns one of these, or the node itself. If it has a parameter, it is
     called with the configuration.
     """
-    found = _call_factory(application, config)
+    found = call_factory(application, config)
     if isinstance(found, OrbitNode):
         return found
     services, actors = _classify(found)
@@ -63,15 +65,41 @@ def new_node(config: NodeConfig, application: Any = None) -> OrbitNode:
     return node
 
 
+def is_lifespan(found: Any) -> bool:
+    """Return whether ``found`` is an async context manager that opens shared resources and yields the application."""
+    is_application = isinstance(found, type | OrbitNode | Server) or hasattr(found, "__mapping__")
+    return hasattr(found, "__aenter__") and not is_application
+
+
 def new_server(place: str) -> AbstractAsyncContextManager[Server]:
     """Return a server for the services at ``MODULE:OBJECT``, with health and reflection added.
 
-    The object may also be a server, or an async context manager that yields one.
+    The object may also be a server, or an async context manager that yields an open server or the services.
     """
-    found = _call_factory(find_application(place), None)
-    if isinstance(found, Server) or hasattr(found, "__aenter__"):
-        made: AbstractAsyncContextManager[Server] = found
-        return made
+    found = call_factory(find_application(place), None)
+    if is_lifespan(found):
+        return _server_within(found)
+    return found if isinstance(found, Server) else _server_of(found)
+
+
+@asynccontextmanager
+async def _server_within(lifespan: AbstractAsyncContextManager[Any]) -> AsyncIterator[Server]:
+    async with lifespan as found:
+        if isinstance(found, Server):
+            yield found
+        else:
+            async with _server_of(yielded(found)) as server:
+                yield server
+
+
+def yielded(found: Any) -> Any:
+    """Return the application that a lifespan has yielded. Raises :class:`ConfigurationError` for a bare ``yield``."""
+    if found is None:
+        raise ConfigurationError("the lifespan yielded None: yield the services or actor classes to serve")
+    return found
+
+
+def _server_of(found: Any) -> Server:
     services, actors = _classify(found)
     if actors:
         raise ConfigurationError(
@@ -84,7 +112,7 @@ def new_server(place: str) -> AbstractAsyncContextManager[Server]:
     return Server([*served, Reflection(served)])
 
 
-def _call_factory(application: Any, config: NodeConfig | None) -> Any:
+def call_factory(application: Any, config: NodeConfig | None) -> Any:
     """Call ``application`` if it is a function; otherwise return it unchanged."""
     if not inspect.isroutine(application):
         return application
@@ -96,11 +124,13 @@ def _call_factory(application: Any, config: NodeConfig | None) -> Any:
         raise ConfigurationError(
             f"the application factory {application.__qualname__} cannot be called: it needs {needs}"
         )
-    made = application(config) if wanted else application()
+    make = asynccontextmanager(application) if inspect.isasyncgenfunction(application) else application
+    made = make(config) if wanted else make()
     if inspect.iscoroutine(made):
         made.close()
         raise ConfigurationError(
-            f"the factory {application.__qualname__} is an async function; it must be a plain function"
+            f"the factory {application.__qualname__} is an async function; it must be a plain function, or an async "
+            "generator that yields the application"
         )
     return made
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._cluster.node.application import new_server
+from orbit_net._cluster.node.application import new_node, new_server, yielded
 from orbit_net._cluster.node.readiness import LIVENESS, Stage
 from orbit_net._cluster.node.systemd import notify, watchdog_pause
 from orbit_net.health import ServingStatus
@@ -19,6 +19,7 @@ from orbit_net.server import serve_workers
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
+    from orbit_net._cluster.node.config import NodeConfig
     from orbit_net._cluster.node.orbit_node import OrbitNode
     from orbit_net.server import Server
 
@@ -44,6 +45,12 @@ async def serve_node(node: OrbitNode) -> None:
         tasks.start_soon(_notify_systemd, node)
         await node.run()
         tasks.cancel_scope.cancel()
+
+
+async def serve_lifespan(config: NodeConfig, lifespan: AbstractAsyncContextManager[Any]) -> None:
+    """Run a node for the application that ``lifespan`` yields. Its resources close after the node has stopped."""
+    async with lifespan as found:
+        await serve_node(new_node(config, yielded(found)))
 
 
 async def _notify_systemd(node: OrbitNode) -> None:

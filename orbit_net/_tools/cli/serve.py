@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from functools import partial
 from importlib.util import find_spec
@@ -12,9 +13,9 @@ import anyio
 import typer
 
 from orbit_net._base.extras import install_command
-from orbit_net._cluster.node.application import find_application, new_node
+from orbit_net._cluster.node.application import call_factory, find_application, is_lifespan, new_node
 from orbit_net._cluster.node.keys import KEYS, REQUIRED
-from orbit_net._cluster.node.program import log_to_stderr, serve_module, serve_node
+from orbit_net._cluster.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
 from orbit_net._cluster.node.reloader import run_reloading
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._tools.cli.failure import Failure
@@ -44,10 +45,10 @@ def run(
 ) -> int | None:
     """Run a node, or the services of a module, until SIGTERM or Ctrl-C. A second signal stops it immediately.
 
-    MODULE:OBJECT is a service, a service class, an actor class, a list of these, or a function that returns one. The
-    working directory is searched too. With a configuration, or $ORBIT_NET_NODE_NAME, they run on a cluster node with
-    actors, transactions, Raft and the operator service. Otherwise only the services are served, with health and
-    reflection.
+    MODULE:OBJECT is a service, a service class, an actor class, a list of these, or a function that returns one. An
+    async generator may open shared resources, yield one, and close them after the shutdown. The working directory is
+    searched too. With a configuration, or $ORBIT_NET_NODE_NAME, they run on a cluster node with actors, transactions,
+    Raft and the operator service. Otherwise only the services are served, with health and reflection.
 
     Example::
 
@@ -62,11 +63,16 @@ def run(
     if isinstance(found, OrbitNode):
         if config is not None or listen is not None:
             raise Failure(f"{application} is an OrbitNode with its own configuration: omit --config and --listen", 2)
-        _serve_node(found, workers, loop, json=json)
+        _serve_node(partial(serve_node, found), found.config, workers, loop, json=json)
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
         settings = NodeConfig.load(config, **given)
-        _serve_node(new_node(settings, found), workers, loop, json=json)
+        found = call_factory(found, settings)
+        if is_lifespan(found):
+            _serve_node(partial(serve_lifespan, settings, found), settings, workers, loop, json=json)
+        else:
+            node = new_node(settings, found)
+            _serve_node(partial(serve_node, node), node.config, workers, loop, json=json)
     elif application is None:
         raise Failure("there is nothing to serve: give MODULE:OBJECT, or the configuration of a node with --config", 2)
     else:
@@ -76,12 +82,14 @@ def run(
     return None
 
 
-def _serve_node(node: OrbitNode, workers: int, loop: Loop, *, json: bool) -> None:
+def _serve_node(
+    serve: Callable[[], Awaitable[None]], config: NodeConfig, workers: int, loop: Loop, *, json: bool
+) -> None:
     if workers > 1:
         raise Failure("a cluster node is one process: --workers applies only to plain gRPC services", 2)
-    telemetry = node.config.telemetry
+    telemetry = config.telemetry
     log_to_stderr(telemetry.log_level, "json" if json else telemetry.log_format)
-    anyio.run(serve_node, node, backend=loop)
+    anyio.run(serve, backend=loop)
 
 
 def _reload(config: Path | None) -> int:

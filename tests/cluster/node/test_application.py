@@ -1,10 +1,13 @@
 """What ``orbit-net serve`` takes for something to serve."""
 
 import sys
+from contextlib import asynccontextmanager
 
+import anyio
 import pytest
 
-from orbit_net._cluster.node.application import find_application, new_node, new_server
+from orbit_net._cluster.node.application import call_factory, find_application, new_node, new_server
+from orbit_net._cluster.node.program import serve_lifespan
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server
@@ -41,6 +44,19 @@ def of_two(one, other): ...
 
 async def late():
     return Echo()
+
+
+async def lifespan():
+    events.append("opened")
+    yield [Echo]
+    events.append("closed")
+
+
+async def bare_lifespan():
+    yield
+
+
+events = []
 
 
 class Shelf:
@@ -130,3 +146,47 @@ def test_a_module_that_fails_itself():
 def test_counter_is_an_actor(config):
     """A class without a mapping of methods is one."""
     assert new_node(config, Counter).actors.actors.addressable_types == ("Counter",)
+
+
+@pytest.mark.anyio
+async def test_lifespan_surrounds_a_plain_server():
+    async with new_server("shop:lifespan") as server:
+        assert "/test.Echo/Unary" in server._handlers
+        assert find_application("shop:events") == ["opened"]
+    assert find_application("shop:events") == ["opened", "closed"]
+
+
+@pytest.mark.anyio
+async def test_lifespan_that_yields_nothing_is_rejected(config):
+    with pytest.raises(ConfigurationError, match="the lifespan yielded None"):
+        await serve_lifespan(config, call_factory(find_application("shop:bare_lifespan"), config))
+
+
+@pytest.mark.anyio
+async def test_lifespan_closes_after_the_actors_have_deactivated():
+    events = []
+    config = NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"})
+    node = OrbitNode(config)
+
+    class User:
+        def __init__(self, reference): ...
+
+        async def use(self):
+            events.append("used")
+
+        async def on_deactivate(self):
+            events.append("deactivated")
+
+    @asynccontextmanager
+    async def lifespan():
+        events.append("opened")
+        node.register(User)
+        yield node
+        events.append("closed")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(serve_lifespan, config, lifespan())
+        await node._readiness.wait_ready()
+        await node.actors.proxy(User, "ann").use()
+        node.leave()
+    assert events == ["opened", "used", "deactivated", "closed"]
