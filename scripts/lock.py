@@ -23,7 +23,7 @@ MARKERS = {
 def newest(*groups: str) -> list[str]:
     """Return a pin for each package that this project, its extras and the ``groups`` need."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report=-"]
-    wanted = [*(f"--group={group}" for group in groups), ".[cli,compiler,otel,prometheus,trio]", "pip"]
+    wanted = [*(f"--group={group}" for group in groups), ".[cli,compiler,otel,postgres,prometheus,trio]", "pip"]
     done = subprocess.run([*command, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     packages = (package["metadata"] for package in json.loads(done.stdout)["install"])
     pins = {package["name"].lower().replace("_", "-"): package["version"] for package in packages}
