@@ -203,7 +203,7 @@ grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter: gr
 conformance: .venv-full/installed ## run the official protobuf conformance tests
 	$(BIN)/python scripts/conformance
 
-connect-conformance: .venv-full/installed ## run the gRPC cases of the Connect conformance suite: server and client, both loops
+connect-conformance: .venv-full/frameworks ## run the Connect conformance suite: server and client on both loops, and ASGI
 	$(BIN)/python scripts/connect_conformance
 
 docs: .venv-full/installed ## build the documentation into site/

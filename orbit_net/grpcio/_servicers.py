@@ -15,8 +15,8 @@ from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.server.descriptors import files_of_pool, service_names
 from orbit_net._rpc.server.threads import HandlerThread
-from orbit_net._rpc.services.reflection.sources import files_of_pool, service_names
 from orbit_net.grpcio._common import from_native
 from orbit_net.grpcio._context import ThreadContext
 from orbit_net.grpcio._handlers import HandlerTable, _HandlerCallDetails, behavior_of

@@ -1,4 +1,6 @@
-"""Run the gRPC cases of the Connect conformance suite against our server and our client, on asyncio and on trio.
+"""Run the Connect conformance suite against our server and our client, on asyncio and on trio, and through ASGI.
+
+The server gets all protocols, the client gRPC, and the ASGI application under uvicorn those that HTTP/1.1 carries.
 
 Usage: ``python scripts/connect_conformance [--mode MODE] [--loop LOOP] [options of connectconformance]``.
 
@@ -22,13 +24,14 @@ _HERE = Path(__file__).resolve().parent
 _FOLDER = _HERE.parents[1] / ".conformance" / f"connect-{_VERSION}"
 _RUNNER = _FOLDER / "connectconformance"
 _NAMESPACE = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+_MODES = ("server", "client", "asgi")
 _SECONDS = 600
 
 
 def main() -> int:
     """Return the exit status: 0 also where the suite cannot be obtained, except in CI."""
     parser = argparse.ArgumentParser(prog="connect_conformance", description=__doc__, allow_abbrev=False)
-    parser.add_argument("--mode", choices=("server", "client"), action="append", help="default: both")
+    parser.add_argument("--mode", choices=_MODES, action="append", help="default: all")
     parser.add_argument("--loop", choices=("asyncio", "trio"), action="append", help="default: both")
     options, others = parser.parse_known_args()
     try:
@@ -39,7 +42,8 @@ def main() -> int:
     generate = [sys.executable, "-m", "orbit_net.cli", "gen", f"--out={_FOLDER / 'generated'}", "--on-path", protos]
     subprocess.run(generate, check=True, stdout=subprocess.DEVNULL, timeout=_SECONDS)
     prefix = _isolation()
-    runs = product(options.mode or ("client", "server"), options.loop or ("asyncio", "trio"))
+    runs = product(options.mode or _MODES, options.loop or ("asyncio", "trio"))
+    runs = [run for run in runs if run != ("asgi", "trio")]  # uvicorn runs only on asyncio
     # Two at a time: many cases wait for a delay or a deadline.
     with ThreadPoolExecutor(2) as pool:
         passed = list(pool.map(lambda run: _run(prefix, *run, others), runs))
@@ -71,12 +75,13 @@ def _isolation() -> tuple[str, ...]:
 
 def _run(prefix: tuple[str, ...], mode: str, loop: str, options: list[str]) -> bool:
     """Run the cases of one mode on one event loop, print the result, and return whether all have passed."""
-    suite = [_RUNNER, f"--conf={_HERE / 'features.yaml'}", f"--mode={mode}", "--max-servers=1", *options]
+    side, argument = ("server", mode) if mode == "asgi" else (mode, loop)
+    suite = [_RUNNER, f"--conf={_HERE / f'{mode}.yaml'}", f"--mode={side}", "--max-servers=1", *options]
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     environment["PYTHONPATH"] = str(_FOLDER / "generated")
     started = time.monotonic()
     result = subprocess.run(
-        [*prefix, *suite, "--", sys.executable, _HERE / f"{mode}.py", loop],
+        [*prefix, *suite, "--", sys.executable, _HERE / f"{side}.py", argument],
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

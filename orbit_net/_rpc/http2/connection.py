@@ -39,12 +39,12 @@ from orbit_net._rpc.http2.stream import END, Input, Phase
 from orbit_net.errors import LocalProtocolError, RemoteProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from grpclib.const import Status
 
     from orbit_net._rpc.http2.events import Event
-    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.http2.header_block import Field, HeaderBlock
     from orbit_net._rpc.http2.keepalive import PingStrikes
     from orbit_net._rpc.http2.limits import FloodLimits
     from orbit_net._rpc.http2.stream import Stream
@@ -99,6 +99,10 @@ class Connection:
             self.outbox.control(window_update_frame(0, extra))
 
     # --- receiving ---
+
+    def keep_bodies(self, is_raw: Callable[[HeaderBlock], bool]) -> None:
+        """Report the DATA of the requests whose headers satisfy ``is_raw`` unchanged, in place of messages."""
+        self._receiver.is_raw = is_raw
 
     def tick(self, now: float) -> None:
         """Set the current time, in seconds of any monotonic clock. The flood limits refill with it."""
@@ -196,8 +200,20 @@ class Connection:
             outbox.schedule(stream)
         return stream.out_size <= self.settings.send_high_water
 
+    def send_body(self, stream_id: int, data: bytes) -> bool:
+        """Queue bytes without a message prefix. Otherwise like :meth:`send_message`."""
+        stream = self._stream(stream_id)
+        if stream.send_phase is not Phase.OPEN:
+            raise LocalProtocolError(f"cannot send data in the current state of {stream!r}")
+        if data:
+            stream.out.append(data)
+            stream.out_size += len(data)
+            self.outbox.data_size += len(data)
+            self.outbox.schedule(stream)
+        return stream.out_size <= self.settings.send_high_water
+
     def send_end(self, stream_id: int) -> None:
-        """Half-close a stream without trailers, which ends a request."""
+        """Half-close a stream without trailers, which ends a request or a response that is not gRPC."""
         stream = self._stream(stream_id)
         step = self._grammar.get((stream.send_phase, Input.DATA_END))
         if step is None:

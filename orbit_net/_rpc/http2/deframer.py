@@ -148,3 +148,13 @@ class Deframer:
         if not (self._parts and isinstance(self._parts[-1], bytearray)):
             self._parts.append(bytearray())
         self._parts[-1] += data[start:stop]  # type: ignore[operator]
+
+
+class RawBody(Deframer):
+    """Replaces the deframer for a request that is not native gRPC, and passes on each payload as it is."""
+
+    __slots__ = ()
+
+    def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
+        """Append ``data[position:end]`` to ``messages``."""
+        messages.append(data[position:end])

@@ -17,6 +17,11 @@ def is_settings(data: bytes) -> bool:
     return data[3] == SETTINGS and not data[4] & 1 and not any(data[5:9])
 
 
+def is_http1(data: bytes) -> bool:
+    """Return whether a client's first :data:`TELLING` bytes can start an HTTP/1 request, and not the HTTP/2 preface."""
+    return data[:1].isupper() and data[:TELLING] != PREFACE[:TELLING]
+
+
 def is_tls(data: bytes) -> bool:
     """Return whether ``data`` could be the start of a TLS handshake or alert record (RFC 8446 §5.1)."""
     return data[:1] in (b"\x15", b"\x16") and data[1:2] in (b"", b"\x03")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from grpclib.const import Status
 from h2.errors import ErrorCodes
 
-from orbit_net._rpc.http2.deframer import MessageError
+from orbit_net._rpc.http2.deframer import MessageError, RawBody
 from orbit_net._rpc.http2.events import (
     Event,
     GoAwayReceived,
@@ -44,7 +44,7 @@ from orbit_net._rpc.http2.stream import Input, Phase
 from orbit_net.errors import RemoteProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._rpc.http2.goaway import Goaway
     from orbit_net._rpc.http2.header_block import HeaderBlock
@@ -266,7 +266,18 @@ class Receiver:
     connection (RFC 9113 §5.4).
     """
 
-    __slots__ = ("_decoder", "_flow", "_grammar", "_guard", "_skipped", "_state", "_streams", "_window", "events")
+    __slots__ = (
+        "_decoder",
+        "_flow",
+        "_grammar",
+        "_guard",
+        "_skipped",
+        "_state",
+        "_streams",
+        "_window",
+        "events",
+        "is_raw",
+    )
 
     def __init__(self, state: ConnectionState, decoder: HeaderDecoder) -> None:
         self._state = state
@@ -278,6 +289,7 @@ class Receiver:
         self._window = state.window
         self._skipped: Sequence[tuple[int, int]] = ()
         self.events: list[Event] = []
+        self.is_raw: Callable[[HeaderBlock], bool] | None = None
 
     # --- DATA ---
 
@@ -486,7 +498,9 @@ class Receiver:
         stream.timeout = block.timeout
         stream.content_left = block.content_length
         stream.receive_phase = Phase.DONE if ends else Phase.OPEN
-        if block.encoding is not None:
+        if self.is_raw is not None and self.is_raw(block):
+            stream.deframer = RawBody(0)
+        elif block.encoding is not None:
             stream.deframer.compression_allowed = True
         self.events.append(HeadersReceived(stream.id, block))
         if ends:

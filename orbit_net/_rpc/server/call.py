@@ -32,7 +32,15 @@ from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata, decode_metadata, encode_metadata
 from orbit_net._rpc.interceptor import Hooked
 from orbit_net._rpc.server.request import metadata_of
-from orbit_net._rpc.server.response import NO_FIELDS, OK_TRAILERS, checked_status, conclude, only_grpc_error
+from orbit_net._rpc.server.response import (
+    NO_FIELDS,
+    OK_TRAILERS,
+    checked_status,
+    conclude,
+    http_template,
+    only_grpc_error,
+)
+from orbit_net._rpc.transport.connection import Connection
 from orbit_net.errors import CodecError, EncodeError, LocalProtocolError, MessageTypeError
 from orbit_net.status import Status, status_in
 
@@ -50,14 +58,13 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.call_stats import Arrival, ServerReport
     from orbit_net._rpc.server.drain import DrainNotifier
     from orbit_net._rpc.server.load import Load, OrcaLoadReport
-    from orbit_net._rpc.server.request import RequestHead
+    from orbit_net._rpc.server.request import Rejection, RequestHead
     from orbit_net._rpc.server.settings import ServerSettings
     from orbit_net._rpc.server.status_details import StatusDetailsEncoder
+    from orbit_net._rpc.server.stream import CallStream, Corkable
     from orbit_net._rpc.server.threads import HandlerThread, ThreadPool
     from orbit_net._rpc.transport.socket import Peer
-    from orbit_net._rpc.transport.stream import Stream
     from orbit_net._rpc.transport.timers import Timer, Timers
-    from orbit_net._rpc.transport.writer import Writer
 
     Router = Callable[["ServerStream[Any, Any]"], Handler | Awaitable[Handler | None] | None]
 
@@ -128,6 +135,9 @@ def current_call() -> ServerStream[Any, Any]:
 def outside_stream_limit(call: ServerStream[Any, Any]) -> Iterator[None]:
     """Exempt a long-lived call from ``max_concurrent_streams``, for clients that use one connection for everything."""
     connection = call._stream.connection  # noqa: SLF001
+    if not isinstance(connection, Connection):  # a web client
+        yield
+        return
 
     def exempt(change: int) -> None:
         connection.wire.state.exempt(change)
@@ -181,7 +191,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     message_size = 0
     """Uncompressed size in bytes of the last message received."""
 
-    def __init__(self, context: ServerContext, stream: Stream, head: RequestHead) -> None:
+    def __init__(self, context: ServerContext, stream: CallStream, head: RequestHead) -> None:
         handler = cast("Handler", head.handler)
         self._client_streaming, self._server_streaming = handler.cardinality._value_
         self._context = context
@@ -243,8 +253,8 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         inherited_deadline.set(expires_at)
 
     @property
-    def writer(self) -> Writer:
-        """The object that writes HTTP/2 frames to this call's connection. Not for use by applications."""
+    def writer(self) -> Corkable:
+        """The object that writes to this call's connection. Not for use by applications."""
         return self._stream.connection.writer
 
     @property
@@ -263,7 +273,10 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         return self._stream.connection.peer
 
     def identify_peer(self, identity: Any) -> None:
-        """Record the peer's authenticated identity on the connection, as ``peer.identity`` of this and later calls."""
+        """Record the peer's authenticated identity on the connection, as ``peer.identity`` of this and later calls.
+
+        For a web client it applies to this call alone, because a proxy shares its connections between users.
+        """
         connection = self._stream.connection
         connection.peer = replace(connection.peer, identity=identity)
 
@@ -903,6 +916,18 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     def __repr__(self) -> str:
         state = "answered" if self._trailers_sent else "cancelled" if self.cancelled else "open"
         return f"<ServerStream {self.method} {state}, {self._received} received, {self._sent} sent>"
+
+
+def reject(context: ServerContext, stream: CallStream, head: RequestHead, rejection: Rejection) -> None:
+    """Answer a request that reaches no handler, and release its stream."""
+    template = context.headers[None] if rejection.http_status == 200 else http_template(rejection.http_status)
+    stream.count_refusal(unserved=True)
+    conclude(stream, template, rejection.status, rejection.message)
+    stream.release()
+    # A non-gRPC request is not reported as a call.
+    audience = observed.calls
+    if audience is not None and rejection.http_status == 200:
+        _reports().emit_rejected((audience, stopwatch.now()), head, stream, rejection.status, rejection.message)
 
 
 @cache

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.calls import Side
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.server.request import RequestHead
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.server.stream import CallStream
 
 
 Arrival: TypeAlias = "tuple[Sequence[CallAudience], float]"
@@ -29,7 +29,7 @@ class ServerReport(Meter):
 
     __slots__ = ("_arrived", "added", "attempts", "last", "message", "method", "registered", "side", "target")
 
-    def __init__(self, arrival: Arrival, head: RequestHead, stream: Stream) -> None:
+    def __init__(self, arrival: Arrival, head: RequestHead, stream: CallStream) -> None:
         """Offer the call to each observer, and count its messages if any of them subscribes."""
         handler, block = head.handler, stream.headers
         self.side: Side = "server"
@@ -63,7 +63,7 @@ class ServerReport(Meter):
 
     @classmethod
     def emit_rejected(
-        cls, arrival: Arrival, head: RequestHead, stream: Stream, status: Status, message: str | None
+        cls, arrival: Arrival, head: RequestHead, stream: CallStream, status: Status, message: str | None
     ) -> None:
         """Report the start and end of a call that never reached a handler."""
         # In a copy of the context, so that variables an observer sets do not leak into later calls.

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.server.settings import ServerSettings
+    from orbit_net._rpc.server.stream import RequestHeaders
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +55,7 @@ class RequestHead:
     rejection: Rejection | None = None
 
 
-def metadata_of(block: HeaderBlock) -> Metadata:
+def metadata_of(block: RequestHeaders) -> Metadata:
     """Return a request's metadata, decoded on first use. Do not modify it: equal requests share it."""
     if block.metadata is None:
         block.metadata = decode_metadata(block.fields)
@@ -124,7 +125,7 @@ def _reject(
         shown = content_type[:64].decode("latin-1")
         return Rejection(Status.UNKNOWN, f"the content-type {shown!r} is not application/grpc", http_status=415)
     if handler is None:
-        return Rejection(Status.UNIMPLEMENTED, _not_found(path))
+        return Rejection(Status.UNIMPLEMENTED, not_found(path))
     if block.encoding is not None and block.encoding not in settings.accept_compression:
         return Rejection(Status.UNIMPLEMENTED, f"the grpc-encoding {block.encoding[:64]!r} is not supported")
     return None
@@ -137,13 +138,14 @@ def _reject_subtype(content_type: bytes) -> Rejection | None:
     return Rejection(Status.UNIMPLEMENTED, f"no codec for the content subtype {subtype[:64].decode('latin-1')!r}")
 
 
-def _not_found(path: str) -> str:
+def not_found(path: str) -> str:
+    """Return the status message for an unknown method."""
     return f"Method not found: {path[:256]}"
 
 
 async def _route(call: Any) -> None:
     if not await call._route():  # noqa: SLF001 - a ServerStream
-        raise GRPCError(Status.UNIMPLEMENTED, _not_found(call.method))
+        raise GRPCError(Status.UNIMPLEMENTED, not_found(call.method))
 
 
 NO_HANDLER: Final = Handler(_route, Cardinality.UNARY_UNARY, bytes, bytes)

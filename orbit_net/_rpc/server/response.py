@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.server.stream import CallStream
 
 
 OK_TRAILERS: Final = HeaderTemplate([(b"grpc-status", b"0")])
@@ -55,7 +55,7 @@ def http_template(http_status: int) -> HeaderTemplate:
 
 
 def conclude(
-    stream: Stream,
+    stream: CallStream,
     template: HeaderTemplate,
     status: Status,
     message: str | None = None,

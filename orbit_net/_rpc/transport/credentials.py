@@ -186,6 +186,8 @@ class Credentials:
 
     needs_alpn: ClassVar[bool] = True
     """Whether a peer that does not negotiate ALPN is rejected (RFC 9113 §3.3)."""
+    _protocols: ClassVar[tuple[str, ...]] = ("h2",)
+    """The ALPN protocols, in order of preference."""
     _owns_context: ClassVar[bool] = True
     """Whether ``_build`` returns a new context, which may be changed."""
 
@@ -282,6 +284,7 @@ class Credentials:
     def _build(self) -> ssl.SSLContext:
         config = self._current
         context = build_context(config, server=self._server)
+        context.set_alpn_protocols(self._protocols)
         key = file_of(config.private_key or config.certificate)
         if key is not None:
             warn_of_readers(key, "the private key", _log)
@@ -297,7 +300,7 @@ class Credentials:
         except BaseException:
             await anyio.aclose_forcefully(transport)
             raise
-        stream = TlsStream(transport, self._context, host=None, needs_alpn=self.needs_alpn)
+        stream = TlsStream(transport, self._context, host=None, needs_alpn=self.needs_alpn, protocols=self._protocols)
         await stream.handshake()
         return stream
 
@@ -343,6 +346,13 @@ class Credentials:
                 unchecked.check_hostname = False
                 self._unchecked = context, unchecked
         return self._unchecked[1]
+
+
+class WebCredentials(Credentials):
+    """The credentials of a server that also accepts HTTP/1.1, with or without ALPN."""
+
+    needs_alpn: ClassVar[bool] = False
+    _protocols: ClassVar[tuple[str, ...]] = ("h2", "http/1.1")
 
 
 def _is_for(stream: TlsStream, name: str) -> bool:

@@ -179,6 +179,7 @@ class TlsStream(ByteStream):
         host: str | None,
         has_certificate: bool = True,
         needs_alpn: bool = True,
+        protocols: tuple[str, ...] = ("h2",),
     ) -> None:
         self._transport = transport
         self._incoming = ssl.MemoryBIO()
@@ -186,7 +187,7 @@ class TlsStream(ByteStream):
         self._server = host is None
         self._host = host
         self._has_certificate = has_certificate
-        self._allowed_alpn = ("h2",) if needs_alpn else ("h2", None)
+        self._allowed_alpn = protocols if needs_alpn else (*protocols, None)
         self._closing = False
         self._peer_seen = False
         self._ssl = new_engine(context, self._incoming, self._outgoing, host=host)

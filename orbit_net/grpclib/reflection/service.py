@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Self
 
-from orbit_net._rpc.services.reflection.sources import files_of_pool, service_names
+from orbit_net._rpc.server.descriptors import files_of_pool, service_names
 from orbit_net.reflection import Reflection
 
 if TYPE_CHECKING:

@@ -39,6 +39,11 @@ class GrpcHealthService(HealthBase):
     def __init__(self, registry: HealthRegistry) -> None:
         self._registry = registry
 
+    def __health__(self, service: str) -> str | None:
+        """Return the name of a service's status for the server's HTTP health endpoint; None if it is not registered."""
+        status = self._registry.get(service)
+        return None if status is None else status.name
+
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
         """Return the current status of a service."""
         return _response(one_status(self._registry, request.service))

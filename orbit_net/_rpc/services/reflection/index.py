@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.codec.codec import Codec
-from orbit_net._rpc.services.reflection.descriptor import FileDescriptor
+from orbit_net._rpc.codec.descriptor import FileDescriptor
 from orbit_net.errors import CodecError, ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from orbit_net._rpc.services.reflection.descriptor import (
+    from orbit_net._rpc.codec.descriptor import (
         EnumDescriptor,
         FieldDescriptor,
         MessageDescriptor,

@@ -6,9 +6,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.server.descriptors import described_files, service_names
 from orbit_net._rpc.server.service import Service
 from orbit_net._rpc.services.reflection.index import FileIndex
-from orbit_net._rpc.services.reflection.sources import described_files, service_names
 from orbit_net.proto.grpc.reflection import v1, v1alpha
 from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionBase
 from orbit_net.proto.grpc.reflection.v1alpha.services import ServerReflectionBase as AlphaBase

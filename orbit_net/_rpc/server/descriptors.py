@@ -1,4 +1,4 @@
-"""Collects a service's file descriptors for reflection, from our generated code or google.protobuf's."""
+"""Collects a service's file descriptors, from our generated code or google.protobuf's."""
 
 from __future__ import annotations
 

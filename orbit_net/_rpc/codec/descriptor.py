@@ -1,4 +1,4 @@
-"""A minimal subset of ``google/protobuf/descriptor.proto``, with which server reflection reads symbol names.
+"""A minimal subset of ``google/protobuf/descriptor.proto``, for symbol names and the options of methods.
 
 The messages are written by hand: google.protobuf is not a dependency, and the whole of descriptor.proto is 30 messages.
 """
@@ -6,13 +6,17 @@ The messages are written by hand: google.protobuf is not a dependency, and the w
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 import betterproto2
+
+NO_SIDE_EFFECTS: Final = 1
+"""The ``idempotency_level`` of a method that is safe to call with GET."""
 
 
 @dataclass(eq=False, repr=False)
 class Named(betterproto2.Message):
-    """A oneof, a method or a value of an enum, of which the name is enough."""
+    """A oneof or a value of an enum, of which the name is enough."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
 
@@ -47,11 +51,26 @@ class MessageDescriptor(betterproto2.Message):
 
 
 @dataclass(eq=False, repr=False)
+class MethodOptions(betterproto2.Message):
+    """``google.protobuf.MethodOptions``."""
+
+    idempotency_level: int = betterproto2.field(34, betterproto2.TYPE_INT32)
+
+
+@dataclass(eq=False, repr=False)
+class MethodDescriptor(betterproto2.Message):
+    """``google.protobuf.MethodDescriptorProto``."""
+
+    name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+    options: MethodOptions | None = betterproto2.field(4, betterproto2.TYPE_MESSAGE, optional=True)
+
+
+@dataclass(eq=False, repr=False)
 class ServiceDescriptor(betterproto2.Message):
     """``google.protobuf.ServiceDescriptorProto``."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
-    method: list[Named] = betterproto2.field(2, betterproto2.TYPE_MESSAGE, repeated=True)
+    method: list[MethodDescriptor] = betterproto2.field(2, betterproto2.TYPE_MESSAGE, repeated=True)
 
 
 @dataclass(eq=False, repr=False)

@@ -1,4 +1,4 @@
-# The features under test: gRPC over HTTP/2, with and without TLS and gzip.
+# The features of the client: gRPC over HTTP/2, with and without TLS and gzip.
 features:
   versions: [HTTP_VERSION_2]
   protocols: [PROTOCOL_GRPC]

@@ -1,0 +1,93 @@
+"""The interface between a server call and the protocol and transport that carry it.
+
+Native gRPC uses the HTTP/2 stream itself. The other protocols use the adapters of :mod:`.web.protocols`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from collections import deque
+    from collections.abc import Callable, Sequence
+
+    from anyio import TypedAttributeProvider
+
+    from orbit_net._rpc.http2 import HeaderTemplate
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.transport.socket import Peer
+    from orbit_net._rpc.transport.stream import Failure, StreamMeter
+
+
+class RequestHeaders(Protocol):
+    """The headers of a request. ``metadata`` caches the decoded ``fields``, and ``timeout`` is in seconds."""
+
+    metadata: Any
+    timeout: float | None
+
+    @property
+    def fields(self) -> list[Field]:
+        """The header fields, without pseudo-headers."""
+
+
+class Corkable(Protocol):
+    """A writer that can batch the output of one step of a handler."""
+
+    def cork(self) -> None:
+        """Defer writing until :meth:`uncork`."""
+
+    def uncork(self) -> None:
+        """Write what was queued since :meth:`cork`."""
+
+
+class CallConnection(Protocol):
+    """The connection of a call. Calls share an authenticated identity if, and only if, they share this object."""
+
+    peer: Peer
+
+    @property
+    def closed(self) -> bool:
+        """Whether nothing can be sent any more."""
+
+    @property
+    def writer(self) -> Corkable:
+        """The writer of the connection."""
+
+    @property
+    def attributes(self) -> TypedAttributeProvider:
+        """The anyio attributes of the byte stream."""
+
+
+class CallStream(Protocol):
+    """The messages, headers and trailers of one server call. :class:`orbit_net.net.Stream` documents each member."""
+
+    ended: bool
+    failure: Failure | None
+    inbox: deque[bytes]
+    meter: StreamMeter | None
+    on_failure: Callable[[], None] | None
+
+    @property
+    def connection(self) -> CallConnection: ...
+    @property
+    def headers(self) -> RequestHeaders | None: ...
+    @property
+    def writable(self) -> bool: ...
+    @property
+    def crowded(self) -> bool: ...
+    @property
+    def max_header_list(self) -> int | None: ...
+
+    async def arrival(self) -> None: ...
+    async def receive(self) -> bytes | None: ...
+    def limit_messages(self, size: int) -> bool: ...
+
+    def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None: ...
+    def send(self, message: bytes) -> bool: ...
+    def send_trailers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None: ...
+    async def room(self) -> None: ...
+    async def turn(self, size: int) -> None: ...
+
+    def count_refusal(self, *, unserved: bool = False) -> None: ...
+    def reset(self, error_code: int) -> None: ...
+    def release(self) -> None: ...

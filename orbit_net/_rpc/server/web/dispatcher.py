@@ -1,0 +1,390 @@
+"""Chooses the protocol, codec and handler of each web request, or answers it directly."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import parse_qsl
+
+from grpclib.const import Cardinality
+
+from orbit_net._rpc.codec.codec import default_codec
+from orbit_net._rpc.codec.descriptor import NO_SIDE_EFFECTS, FileDescriptor
+from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accepted_by
+from orbit_net._rpc.http2.metadata import check_binary
+from orbit_net._rpc.http2.non_grpc_body import is_grpc
+from orbit_net._rpc.server.call import ServerStream, reject
+from orbit_net._rpc.server.descriptors import described_files
+from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
+from orbit_net._rpc.server.web.cors import Cors, is_preflight, preflight_fields
+from orbit_net._rpc.server.web.http2 import Http2Exchange
+from orbit_net._rpc.server.web.json_codec import JsonCodec, dump_json, has_json
+from orbit_net._rpc.server.web.protocols import (
+    Connect,
+    ConnectUnary,
+    Grpc,
+    GrpcWeb,
+    GrpcWebText,
+    WebStream,
+    connect_error,
+    head_template,
+    respond,
+)
+from orbit_net._rpc.server.web.settings import is_closed
+from orbit_net.errors import DecodeError
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from grpclib.const import Handler
+
+    from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.http2 import HeaderBlock
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.server.call import ServerContext
+    from orbit_net._rpc.server.web.exchange import Exchange, Request
+    from orbit_net._rpc.server.web.settings import WebSettings
+    from orbit_net._rpc.transport.stream import Stream
+
+    Call = ServerStream[Any, Any]
+    Route = Callable[[Request], Callable[[Exchange], Call | None] | None]
+
+
+_TEXT: Final = b"text/plain; charset=utf-8"
+_FAMILIES: Final[Mapping[bytes, type[WebStream]]] = {
+    b"application/grpc+": Grpc,
+    b"application/grpc-web+": GrpcWeb,
+    b"application/grpc-web-text+": GrpcWebText,
+    b"application/connect+": Connect,
+    b"application/": ConnectUnary,
+}
+"""The adapter for each content type, without the codec's name. Browsers send none of these without a preflight."""
+
+
+class HttpError(Exception):
+    """A request that is answered with an HTTP error status and a Connect error in JSON, and is not a call."""
+
+    def __init__(self, http_status: int, status: Status, message: str, *fields: Field) -> None:
+        super().__init__(message)
+        self.http_status = http_status
+        self.status = status
+        self.fields = fields
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """A protocol with a codec. ``context`` has the codec and the response headers."""
+
+    adapter: type[WebStream]
+    content_type: str
+    context: ServerContext
+
+
+class Dispatcher:
+    """The web protocols of one server.
+
+    Args:
+        settings: The web settings.
+        context: The state that the server's calls share.
+        handlers: The server's handlers, by path. It may add more.
+        services: The server's services. It may add more.
+
+    Attributes:
+        routes: Asked in order about each path that is not a method. A route returns None, or the function that serves
+            the request as :meth:`dispatch` does. Either may raise :class:`HttpError`.
+    """
+
+    def __init__(
+        self, settings: WebSettings, context: ServerContext, handlers: Mapping[str, Handler], services: Sequence[Any]
+    ) -> None:
+        self.routes: list[Route] = [self._route_health]
+        self._settings = settings
+        self._context = context
+        self._limits = context.settings
+        self._handlers = handlers
+        self._services = services
+        self._cors = Cors(settings)
+        self._safe: set[str] = set()
+        self._described = 0
+        own: str = getattr(context.codec, "__content_subtype__", "proto")
+        codecs = {own.lower(): context.codec}
+        self.json: JsonCodec | None = None
+        if own == "proto":
+            elements = getattr(context.codec, "max_elements", None)
+            self.json = codecs["json"] = JsonCodec(elements or default_codec(self._limits.receive_limit).max_elements)
+        self._formats = {
+            prefix + name.encode(): self.format(adapter, prefix + name.encode(), codec)
+            for prefix, adapter in _FAMILIES.items()
+            for name, codec in codecs.items()
+        }
+        for prefix in (b"application/grpc", b"application/grpc-web", b"application/grpc-web-text"):
+            self._formats[prefix] = self.format(_FAMILIES[prefix + b"+"], prefix, context.codec)
+
+    def format(self, adapter: type[WebStream], content_type: bytes, codec: AnyCodec) -> Format:
+        """Return the format in which ``adapter`` sends messages of ``codec``. Create each only once."""
+        accepted, vary = self._limits.accept_compression, self._cors.vary
+        headers = {name: adapter.template(content_type, accepted, name, vary) for name in (None, *ENCODINGS)}
+        return Format(adapter, content_type.decode(), replace(self._context, codec=codec, headers=headers))
+
+    # --- HTTP/2 ---
+
+    def takes(self, block: HeaderBlock) -> bool:
+        """Return whether an HTTP/2 request is for the web protocols, and not native gRPC."""
+        if block.parsed is not None:
+            return False
+        content_type = block.get(b"content-type")
+        return not is_grpc(content_type) or (
+            self.json is not None and _media_type(content_type) == b"application/grpc+json"
+        )
+
+    def dispatch_stream(self, stream: Stream) -> Call | None:
+        """Dispatch an HTTP/2 request that this :meth:`takes`."""
+        return self.dispatch(Http2Exchange(stream))
+
+    # --- all transports ---
+
+    def dispatch(self, exchange: Exchange) -> Call | None:
+        """Return the call that serves a request, for the transport to run, or answer and release it. Never blocks."""
+        request = exchange.request
+        exchange.origin = self._cors.allow(request)
+        try:
+            if request.size > (limit := self._limits.max_header_list):
+                text = f"{request.size} bytes of headers are more than the limit of {limit} (max_header_list)"
+                raise HttpError(431, Status.RESOURCE_EXHAUSTED, text)
+            if is_preflight(request):
+                self._preflight(exchange)
+                return None
+            if request.path not in self._handlers:
+                for route in self.routes:
+                    if (serve := route(request)) is not None:
+                        return serve(exchange)
+            return self._rpc(exchange)
+        except HttpError as error:
+            self.refuse(exchange, error)
+            return None
+
+    def answer(
+        self, exchange: Exchange, http_status: int, content_type: bytes, body: bytes, fields: Sequence[Field] = ()
+    ) -> None:
+        """Send a whole response that is not that of a call, and release the exchange."""
+        if http_status >= 400:
+            exchange.count_refusal(unserved=True)
+        respond(exchange, head_template(http_status, content_type, *self._cors.vary), fields, body)
+        exchange.release()
+
+    def refuse(self, exchange: Exchange, error: HttpError) -> None:
+        """Answer with ``error``, and release the exchange."""
+        body = dump_json(connect_error(error.status, str(error))).encode()
+        self.answer(exchange, error.http_status, b"application/json", body, error.fields)
+
+    def _preflight(self, exchange: Exchange) -> None:
+        # A closed service gets no permission either: with it, a page could send native gRPC over HTTP/2.
+        if not exchange.origin or is_closed(self._settings, exchange.request.path):
+            exchange.origin = ()
+            text = "this origin may not call this path (WebSettings.cors_origins, WebSettings.internal_services)"
+            raise HttpError(403, Status.PERMISSION_DENIED, text)
+        self.answer(exchange, 200, _TEXT, b"", preflight_fields(exchange.request))
+
+    # --- the health endpoint ---
+
+    def _route_health(self, request: Request) -> Callable[[Exchange], None] | None:
+        return self._health if request.path and request.path == self._settings.health_path else None
+
+    def _health(self, exchange: Exchange) -> None:
+        if exchange.request.method not in (b"GET", b"HEAD"):
+            raise HttpError(405, Status.UNIMPLEMENTED, "the health endpoint takes GET", (b"allow", b"GET, HEAD"))
+        name = _query(exchange.request).get("service", "")
+        check = next((each.__health__ for each in self._services if hasattr(each, "__health__")), None)
+        status = (None if name else "SERVING") if check is None else check(name)
+        if status is None:
+            raise HttpError(404, Status.NOT_FOUND, f"the service {name[:256]!r} is not registered")
+        if self._context.drain.started:
+            status = "NOT_SERVING"
+        http_status = 200 if status == "SERVING" else 503
+        self.answer(exchange, http_status, _TEXT, f"{status}\n".encode(), [(b"cache-control", b"no-store")])
+
+    # --- calls ---
+
+    def handler_of(self, path: str) -> Handler | None:
+        """Return the handler that web clients reach at a method path, or None."""
+        if is_closed(self._settings, path):
+            return None
+        return self._handlers.get(path, None if self._context.router is None else NO_HANDLER)
+
+    def _rpc(self, exchange: Exchange) -> Call | None:
+        request = exchange.request
+        handler, hidden = self.handler_of(request.path), self._limits.hide_methods
+        query = _query(request) if request.method == b"GET" else None
+        try:
+            form = self._format_of(exchange, query)
+        except HttpError:
+            if handler is None and not hidden:
+                raise HttpError(404, Status.UNIMPLEMENTED, not_found(request.path)) from None
+            if query is not None and not hidden and not self._is_safe(request.path):
+                raise _only_post(request) from None
+            raise
+        if handler is not None and (mismatch := self._mismatch(request, form, handler)) is not None:
+            if not hidden:
+                raise mismatch
+            handler = None
+        if handler is None and hidden:
+            # The interceptors see the call, and then it fails as an unknown method.
+            handler, form = NO_HANDLER, replace(form, context=replace(form.context, router=None))
+        elif handler is None and form.adapter is Connect:
+            raise HttpError(404, Status.UNIMPLEMENTED, not_found(request.path))
+        if query is None:
+            return self.begin(exchange, form, request.path, handler)
+        message = self._message_in(query)
+        return self.begin(exchange, form, request.path, handler, message, query.get("compression", IDENTITY))
+
+    def _format_of(self, exchange: Exchange, query: Mapping[str, str] | None) -> Format:
+        request = exchange.request
+        if query is not None:
+            encoding = query.get("encoding", "")
+            form = self._formats.get(f"application/{encoding}".encode())
+            if form is None or form.adapter is not ConnectUnary:
+                text = f"the query parameter encoding is {encoding[:64]!r}; use encoding=json or encoding=proto"
+                raise HttpError(415, Status.UNKNOWN, text)
+            return form
+        if request.method != b"POST":
+            raise _only_post(request)
+        content_type = request.get(b"content-type") or b""
+        form = self._formats.get(content_type) or self._formats.get(_media_type(content_type))
+        if form is None:
+            shown = content_type[:64].decode("latin-1")
+            text = f"the content-type {shown!r} is not supported; use one of the types in accept-post"
+            raise HttpError(415, Status.UNKNOWN, text, (b"accept-post", b", ".join(self._formats)))
+        if form.adapter is Grpc and not exchange.has_trailers:
+            raise HttpError(505, Status.UNKNOWN, "gRPC needs HTTP/2 with trailers; use gRPC-Web or Connect here")
+        return form
+
+    def _mismatch(self, request: Request, form: Format, handler: Handler) -> HttpError | None:
+        """Return why a request cannot reach ``handler``, or None."""
+        # Any page can make a browser send a GET, whatever the CORS settings.
+        if request.method == b"GET" and not self._is_safe(request.path):
+            return _only_post(request)
+        if handler is NO_HANDLER:
+            return None
+        unary = handler.cardinality is Cardinality.UNARY_UNARY
+        if form.adapter is (Connect if unary else ConnectUnary):
+            kind, needed = ("unary", "application/") if unary else ("streaming", "application/connect+")
+            text = f"{request.path} is a {kind} method: use the content-type {needed}json or {needed}proto"
+            return HttpError(415, Status.UNKNOWN, text)
+        if form.context.codec is self.json and not (has_json(handler.request_type) and has_json(handler.reply_type)):
+            return HttpError(415, Status.UNKNOWN, f"the messages of {request.path} have no JSON form")
+        return None
+
+    def _is_safe(self, path: str) -> bool:
+        """Return whether a method has ``idempotency_level = NO_SIDE_EFFECTS``. Descriptors are read on first use."""
+        for service in self._services[self._described :]:
+            self._described += 1
+            self._safe |= _safe_methods(service)
+        return path in self._safe
+
+    def _message_in(self, query: Mapping[str, str]) -> bytes:
+        message = query.get("message", "").encode("latin-1")
+        if query.get("base64") == "1":
+            try:
+                message = b64decode(message + b"=" * (-len(message) % 4), b"-_", validate=True)
+            except ValueError:
+                raise HttpError(400, Status.INVALID_ARGUMENT, "the query parameter message is not base64") from None
+        if len(message) > (limit := self._limits.receive_limit):
+            text = f"a message of {len(message)} bytes is larger than the limit of {limit} (max_receive_message)"
+            raise HttpError(429, Status.RESOURCE_EXHAUSTED, text)
+        return message
+
+    def begin(
+        self,
+        exchange: Exchange,
+        form: Format,
+        path: str,
+        handler: Handler | None,
+        message: bytes | None = None,
+        encoding: str | None = None,
+    ) -> Call | None:
+        """Return the call of a method, or reject it in the terms of its protocol.
+
+        Args:
+            exchange: The request.
+            form: Its protocol and codec.
+            path: The path of the method.
+            handler: Its handler, or None if there is none.
+            message: The request message, if it is not in the body.
+            encoding: The compression of that message.
+        """
+        request, adapter, context, limits = exchange.request, form.adapter, form.context, self._limits
+        get = request.get
+        if encoding is None and (named := get(adapter.encoding_header)) is not None:
+            encoding = named.decode("latin-1").lower()
+        if encoding in ("", IDENTITY):
+            encoding = None
+        stream = adapter(exchange, context.headers, limits.receive_limit, compressed=encoding is not None)
+        rejection = self._check(request, adapter, path, handler, encoding)
+        if rejection is not None:
+            if handler is None and isinstance(stream, ConnectUnary):
+                stream.http_status = 404
+            reject(context, stream, RequestHead(path, handler), rejection)
+            return None
+        if message is not None:
+            stream.supply(message)
+        accepted, agent = get(adapter.accept_header), get(b"user-agent")
+        # Connect: a client that lists no encodings accepts the one that it has used.
+        if accepted is None and encoding is not None and issubclass(adapter, Connect):
+            accepted = encoding.encode()
+        accepts = accepted_by(accepted)
+        compression = limits.compression if limits.compression in accepts else None
+        user_agent = None if agent is None else agent.decode("latin-1")
+        head = RequestHead(path, handler, form.content_type, user_agent, encoding, accepts, compression)
+        return ServerStream(context, stream, head)
+
+    def _check(
+        self, request: Request, adapter: type[WebStream], path: str, handler: Handler | None, encoding: str | None
+    ) -> Rejection | None:
+        """Validate the headers of a call, and set the request's timeout."""
+        if handler is None:
+            return Rejection(Status.UNIMPLEMENTED, not_found(path))
+        if encoding is not None and encoding not in self._limits.accept_compression:
+            supported = ", ".join([IDENTITY, *self._limits.accept_compression])
+            return Rejection(Status.UNIMPLEMENTED, f"the compression {encoding[:64]!r} is not one of {supported}")
+        try:
+            if (timeout := request.get(adapter.timeout_header)) is not None:
+                request.timeout = adapter.parse_timeout(timeout)
+            check_binary(request.headers)
+        except ValueError as error:
+            return Rejection(Status.INVALID_ARGUMENT if issubclass(adapter, Connect) else Status.INTERNAL, str(error))
+        return None
+
+
+def _media_type(content_type: bytes | None) -> bytes:
+    return (content_type or b"").partition(b";")[0].strip(b" \t").lower()
+
+
+def _query(request: Request) -> dict[str, str]:
+    """Return the query parameters. Each character of a value stands for one byte."""
+    return dict(parse_qsl(request.query.decode("latin-1"), encoding="latin-1"))
+
+
+def _only_post(request: Request) -> HttpError:
+    text = "use POST; GET is only for methods with idempotency_level = NO_SIDE_EFFECTS"
+    return HttpError(405, Status.UNKNOWN, f"{request.method[:16].decode('latin-1')} is not allowed: {text}", _ALLOW)
+
+
+_ALLOW: Final = (b"allow", b"POST")
+
+
+def _safe_methods(service: Any) -> set[str]:
+    """Return the paths of a service's methods that its descriptors declare free of side effects."""
+    try:
+        files = [FileDescriptor.parse(data) for data in described_files(service)]
+    except (DecodeError, ValueError):
+        return set()
+    paths = {
+        f"/{file.package}{'.' if file.package else ''}{described.name}/{method.name}"
+        for file in files
+        for described in file.service
+        for method in described.method
+        if method.options is not None and method.options.idempotency_level == NO_SIDE_EFFECTS
+    }
+    return paths.intersection(service.__mapping__())

@@ -1,0 +1,507 @@
+"""HTTP/1.1 connections of a server, parsed by h11 (RFC 9112).
+
+As for HTTP/2, a reader and a writer task own the byte stream, and handlers only queue. The reader keeps reading while a
+handler runs, because a closed connection is the only way for a client to cancel.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from functools import lru_cache
+from http import HTTPStatus
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+import anyio.lowlevel
+import h11
+
+from orbit_net._base.aio.backend import is_loop_shutdown
+from orbit_net._base.aio.tasks import Signal, TaskOwner
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._rpc.http2.connection_age import ConnectionAge
+from orbit_net._rpc.server.web.dispatcher import HttpError
+from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Request
+from orbit_net._rpc.transport.loss import LOST, describe_loss
+from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
+from orbit_net._rpc.transport.stream import Failure
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._rpc.http2 import Counters, HeaderTemplate
+    from orbit_net._rpc.http2.header_block import Field
+    from orbit_net._rpc.server.call import ServerContext, ServerStream
+    from orbit_net._rpc.server.web.dispatcher import Dispatcher
+    from orbit_net._rpc.transport.timers import Timer
+
+_log: Final = logging.getLogger("orbit_net.net")
+
+_MAX_IDLE: Final = 120.0
+"""Seconds between requests, unless ``LifeSettings.max_idle`` is set. HTTP/1.1 has no ping to detect a dead peer."""
+_MAX_DISCARD: Final = 262_144
+"""Bytes of an unread body that are discarded to keep the connection. With more, it is closed."""
+_FLUSH: Final = 5.0
+"""Seconds allowed for writing the last response when the server closes."""
+_LINGER: Final = 1.0
+"""Seconds that a closing connection keeps reading. Closing with unread data would send a TCP reset."""
+_CLOSE_TIMEOUT: Final = 1.0
+_FIELD_OVERHEAD: Final = 28
+"""HTTP/2 counts 32 bytes for each field, of which the colon, the space and the line ending are four."""
+_AUTHORITY: Final = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)
+_REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
+_CLOSE: Final = (b"connection", b"close")
+_END: Final = h11.EndOfMessage()
+
+
+def _response(template: HeaderTemplate, *extra: Field) -> h11.Response:
+    status = int(template.fields[0][1])
+    return h11.Response(status_code=status, headers=[*template.fields[1:], *extra], reason=_REASONS.get(status, b""))
+
+
+_plain_response: Final = lru_cache(maxsize=512)(_response)
+"""For heads without metadata. Validating the headers is a tenth of the cost of a small call."""
+
+
+class Http1Exchange(BufferedExchange):
+    """The current request of an HTTP/1.1 connection."""
+
+    def __init__(self, connection: Http1Connection, request: Request) -> None:
+        super().__init__(request, connection.peer, connection.counters, connection.changed)
+        self.writer = self._connection = connection
+        self.attributes = connection.transport
+
+    @property
+    def queued(self) -> int:
+        return self._connection.queued
+
+    async def arrival(self) -> None:
+        if not self.finished:
+            self._connection.ask_for_body()
+        await super().arrival()
+
+    def start(self, template: HeaderTemplate, extra: Sequence[Field]) -> None:
+        if self.finished:
+            return
+        whole = bool(extra) and extra[-1][0] == b"content-length"
+        if self._connection.closes_after(self, whole=whole):
+            extra = [*extra, _CLOSE]
+        if not whole:
+            self._connection.ask_for_body()
+        self._connection.send((_plain_response if len(extra) == whole else _response)(template, *extra))
+
+    def write(self, data: bytes) -> bool:
+        if not self.finished:
+            self._connection.send(h11.Data(data))
+        return self._has_room(len(data))
+
+    def end(self, trailers: Sequence[Field] = ()) -> None:
+        if not self.finished:
+            self.finished = True
+            self._connection.send(_END)
+
+    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
+        connection = self._connection
+        if connection.corked:
+            super().respond(template, extra, body)
+            return
+        connection.cork()
+        try:
+            super().respond(template, extra, body)
+        finally:
+            connection.uncork()
+
+    def reset(self, error_code: int) -> None:
+        if not self.finished:
+            self.finished = True
+            self._connection.finish()
+
+    def release(self) -> None:
+        super().release()
+        self._connection.on_release()
+
+
+class Http1Connection:
+    """Serves the requests of one connection, one at a time. :meth:`run` drives it.
+
+    Args:
+        transport: The connected byte stream.
+        context: The server's settings and timers.
+        dispatcher: Answers a request, or returns its call.
+        submit: Runs a call.
+        counters: The server's totals.
+        began: The event loop time when the connection was accepted.
+        chance: Jitter for the maximum age, from -1 to 1.
+    """
+
+    def __init__(
+        self,
+        transport: ByteStream,
+        context: ServerContext,
+        dispatcher: Dispatcher,
+        submit: Callable[[ServerStream[Any, Any]], None],
+        counters: Counters,
+        *,
+        began: float,
+        chance: float,
+    ) -> None:
+        self.transport = transport
+        self.peer = peer_of(transport)
+        self.counters = counters
+        self.changed = Signal()
+        """Wakes the call and the paused reader."""
+        self.error: str | None = None
+        """Why the connection ended, unless that was graceful."""
+        self.queued = 0
+        self.corked = False
+        self._settings = settings = context.settings
+        self._timers = context.timers
+        self._dispatcher = dispatcher
+        self._submit = submit
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=settings.max_header_list)
+        self._send_now: Callable[[list[bytes]], bool] | None = getattr(transport, "send_now", None)
+        self._exchange: Http1Exchange | None = None
+        self._out: list[bytes] = []
+        self._wake_writer = Signal()
+        self._scope = anyio.CancelScope()
+        self._unparsed = 0
+        """Bytes received beyond the current request."""
+        self._pipelined = False
+        """Whether those bytes wait for the writer task to parse them."""
+        self._discarded = 0
+        self._draining = self._closing = False
+        self._age = ConnectionAge(settings.life, born=began, chance=chance)
+        self._max_idle = settings.life.max_idle or _MAX_IDLE
+        self._timer: Timer | None = None
+        # The deadlines. None is ever set less than the polling interval ahead, except by _close_by().
+        self._first_due = began + settings.patience.handshake
+        self._read_due = self._write_due = self._close_due = inf
+        self._writing = False
+
+    # --- lifecycle ---
+
+    async def run(self, received: bytes) -> None:
+        """Serve until the connection ends, starting with the bytes already ``received``. Cancellation closes it."""
+        try:
+            async with TaskOwner("a connection") as tasks:
+                with self._scope:
+                    tasks.start_soon(self._write)
+                    self.expire()
+                    await self._read(received)
+        except BaseException as error:  # noqa: BLE001 - a bug here or in a custom byte stream ends only this connection
+            reraise_fatal(error)
+            if not is_loop_shutdown(error):
+                _log.exception("internal error in %r", self)
+        finally:
+            self._abort(None)
+            if self._timer is not None:
+                self._timers.cancel(self._timer)
+            await close_stream(self.transport, _CLOSE_TIMEOUT)
+        # A handler counts towards the connection limits until it ends, even if its client has gone.
+        while self._exchange is not None and not self._exchange.released:
+            await self.changed.wait()
+        self._exchange = None
+
+    def drain(self) -> None:
+        """Close after the current request, or now if the connection is idle."""
+        self._draining = True
+        if self._exchange is None and not self._unparsed and self._first_due == inf:
+            self.finish()
+
+    def close(self, message: str) -> None:
+        """Fail the current call with UNAVAILABLE, flush and close."""
+        self._draining = True
+        if self._exchange is not None:
+            self._exchange.fail(Failure(Status.UNAVAILABLE, message))
+        self.finish()
+        self._close_by(_FLUSH)
+
+    def finish(self) -> None:
+        """Write what is queued, then close."""
+        self._closing = True
+        self._first_due = self._read_due = inf
+        if self._exchange is not None:
+            self._exchange.finished = True
+        self._wake_writer.set()
+        self.changed.set()
+
+    def _abort(self, error: str | None) -> None:
+        """Close immediately, and cancel the current call."""
+        exchange = self._exchange
+        if not self._closing and (exchange is None or not exchange.finished):
+            self.error = error
+            self.counters.failed += exchange is not None
+        self.finish()
+        self._scope.cancel()
+        if exchange is not None:
+            exchange.fail(Failure(Status.CANCELLED, error or "the connection was closed"))
+
+    # --- reading ---
+
+    async def _read(self, data: bytes) -> None:
+        receive = self.transport.receive
+        try:
+            while True:
+                if data and not self._closing:
+                    self._received(data)
+                while self._paused:
+                    if self._exchange is not None:
+                        self._read_due = inf
+                    await self.changed.wait()
+                    self._expect_body()
+                data = await receive(HIGH_WATER)
+                if len(data) == HIGH_WATER:  # a full socket never makes the reader wait
+                    await anyio.lowlevel.checkpoint()
+        except anyio.EndOfStream:
+            exchange = self._exchange
+            if exchange is not None and not exchange.finished:
+                self._abort("the client closed the connection")
+                return
+            # A client that has only half-closed still reads the response.
+            self.finish()
+            while self._writing or self._out:
+                await self.changed.wait()
+        except LOST as error:
+            self._abort(describe_loss(error))
+
+    @property
+    def _paused(self) -> bool:
+        exchange = self._exchange
+        if self._closing:
+            return False
+        if exchange is None:  # an incomplete head may grow further: h11 bounds it
+            return self._pipelined and self._unparsed >= HIGH_WATER
+        return exchange.full or self._unparsed >= HIGH_WATER
+
+    def _received(self, data: bytes) -> None:
+        self._http.receive_data(data)
+        exchange = self._exchange
+        if exchange is None or exchange.complete:
+            if exchange is None and not self._unparsed:
+                self._read_due = self._timers.now() + self._settings.patience.frame
+            self._unparsed += len(data)
+        elif exchange.released:
+            self._discarded += len(data)
+        self._parse()
+
+    def _parse(self) -> None:
+        """Process the buffered bytes, up to the end of one request."""
+        exchange, is_new = self._exchange, False
+        # The next request waits until the last response is written, which bounds the queue.
+        self._pipelined = exchange is None and self._writing
+        if self._pipelined or self._closing:
+            return
+        try:
+            if exchange is None:
+                if (exchange := self._parse_head()) is None:
+                    return
+                is_new = True
+            elif exchange.complete:
+                return
+            self._parse_body(exchange)
+        except h11.RemoteProtocolError as error:
+            self._reject(error.error_status_hint, str(error))
+            return
+        if is_new:
+            if (call := self._dispatcher.dispatch(exchange)) is not None:
+                self._submit(call)
+        elif exchange.released:
+            self._next_request()
+
+    def ask_for_body(self) -> None:
+        """Send 100 Continue if the client waits for it (RFC 9110 §10.1.1)."""
+        if self._http.they_are_waiting_for_100_continue:
+            self.send(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
+
+    def _parse_head(self) -> Http1Exchange | None:
+        http = self._http
+        buffered = http.trailing_data[0]
+        event = http.next_event()
+        if not isinstance(event, h11.Request):
+            return None
+        self._first_due, self._unparsed, self._discarded = inf, 0, 0
+        headers, size = list(event.headers), len(buffered) - len(http.trailing_data[0])
+        target = event.target if event.target[:1] == b"/" else _AUTHORITY.sub(b"", event.target)
+        request = Request(event.method, target, headers, size + _FIELD_OVERHEAD * len(headers))
+        self._exchange = Http1Exchange(self, request)
+        # h11 tolerates these, but a proxy in front may see another end of the request (RFC 9112 §11.2).
+        lines = len(headers) + 2
+        if buffered.count(b"\n", 0, size) != lines or buffered.count(b"\r\n", 0, size) != lines:
+            raise h11.RemoteProtocolError("a header is folded, or a line does not end with CRLF")
+        if request.get(b"transfer-encoding") and (request.get(b"content-length") or event.http_version != b"1.1"):
+            raise h11.RemoteProtocolError("transfer-encoding is not allowed with content-length or in HTTP/1.0")
+        return self._exchange
+
+    def _parse_body(self, exchange: Http1Exchange) -> None:
+        http = self._http
+        while isinstance(event := http.next_event(), h11.Data):
+            exchange.feed(event.data)
+        if isinstance(event, h11.EndOfMessage):
+            exchange.feed(b"", last=True)
+            self._unparsed, self._read_due = len(http.trailing_data[0]), inf
+        else:
+            self._expect_body()
+
+    def _expect_body(self) -> None:
+        exchange = self._exchange
+        if exchange is not None and not (exchange.complete or exchange.released or self._closing):
+            self._read_due = self._timers.now() + self._settings.patience.stall
+
+    def _reject(self, http_status: int, reason: str) -> None:
+        """Answer a malformed or late request if that is still possible, and close."""
+        # h11 quotes the offending line, which may hold a credential.
+        reason = reason.partition(": ")[0]
+        status = {408: Status.DEADLINE_EXCEEDED, 431: Status.RESOURCE_EXHAUSTED}.get(http_status)
+        if http_status == 431:
+            reason = f"the headers are larger than the limit of {self._settings.max_header_list} (max_header_list)"
+        self.error = text = f"invalid HTTP/1.1 request: {reason}" if status is None else reason
+        self._draining = True
+        exchange = self._exchange
+        if exchange is not None and (exchange.on_failure is not None or exchange.released):
+            exchange.fail(Failure(status or Status.INVALID_ARGUMENT, text))
+        else:
+            exchange = self._exchange = exchange or Http1Exchange(self, Request(b"", b"", (), 0))
+            self._dispatcher.refuse(exchange, HttpError(http_status, status or Status.INVALID_ARGUMENT, text))
+        self.finish()
+
+    def on_release(self) -> None:
+        """Continue after the current request's call has ended."""
+        self._read_due = inf if self._closing else self._timers.now() + self._settings.patience.frame
+        self._next_request()
+
+    def _next_request(self) -> None:
+        http, exchange = self._http, self._exchange
+        assert exchange is not None
+        if self._closing:
+            return
+        if self._draining or http.our_state is not h11.DONE or self._discarded > _MAX_DISCARD:
+            self.finish()
+        elif exchange.complete:
+            http.start_next_cycle()
+            self._exchange = None
+            if self._unparsed:  # a pipelined request: the writer task parses it, after a turn of the event loop
+                self._pipelined = True
+                self._wake_writer.set()
+            else:
+                self._read_due = self._timers.now() + self._max_idle
+
+    def closes_after(self, exchange: Http1Exchange, *, whole: bool) -> bool:
+        """Return whether the connection ends with the response that starts now. ``whole``: it also ends now."""
+        if self._draining:
+            return True
+        if exchange.complete or not whole:
+            return False
+        length = exchange.request.content_length
+        return length is None or length > _MAX_DISCARD or self._http.they_are_waiting_for_100_continue
+
+    # --- writing ---
+
+    def send(self, event: h11.Event) -> None:
+        """Queue a part of the response."""
+        if data := self._http.send(event):
+            self._out.append(data)
+            self.queued += len(data)
+            if not self.corked:
+                self.uncork()
+
+    def cork(self) -> None:
+        """Defer writing until :meth:`uncork`."""
+        self.corked = True
+
+    def uncork(self) -> None:
+        """Write the queue inline if the socket takes it, and otherwise in the writer task."""
+        self.corked = False
+        if not self._out or self._writing:
+            return
+        if self._send_now is not None and self.queued <= HIGH_WATER:
+            data, self._out = b"".join(self._out), []
+            if self._send_now([data]):
+                self.queued = 0
+                return
+        self._writing = True
+        self._wake_writer.set()
+
+    async def _write(self) -> None:
+        try:
+            while True:
+                if self._writing or self._out:
+                    await self._flush()
+                if self._closing:
+                    break
+                if self._pipelined:
+                    await anyio.lowlevel.checkpoint()
+                    self._parse()
+                    self.changed.set()
+                else:
+                    await self._wake_writer.wait()
+            self._close_by(_LINGER)
+            await end_stream(self.transport)
+        except LOST as error:
+            self._abort(describe_loss(error))
+
+    async def _flush(self) -> None:
+        self._writing = True
+        transport, stall = self.transport, self._settings.patience.stall
+        if self._send_now is not None:
+            self._write_due = self._timers.now() + stall
+            await transport.flush()  # type: ignore[attr-defined]
+            self.queued = sum(map(len, self._out))
+        while self._out:
+            data, self._out = b"".join(self._out), []
+            # In pieces, so that a slow client that keeps reading is not taken for a stalled one.
+            for start in range(0, len(data), HIGH_WATER):
+                piece = data[start : start + HIGH_WATER]
+                self._write_due = self._timers.now() + stall
+                await transport.send(piece)
+                self.queued -= len(piece)
+            self.changed.set()
+        self._writing, self._write_due = False, inf
+        if self._exchange is None and not self._closing:
+            wait = self._settings.patience.frame if self._unparsed else self._max_idle
+            self._read_due = self._timers.now() + wait
+        self.changed.set()
+
+    # --- timeouts ---
+
+    def _close_by(self, seconds: float) -> None:
+        self._close_due = min(self._close_due, self._timers.now() + seconds)
+        self._arm(self._timers.now())
+
+    def expire(self) -> None:
+        """Act on the deadlines that have passed. Polled, so that no request has to start a timer."""
+        now, exchange, patience = self._timers.now(), self._exchange, self._settings.patience
+        if now >= self._close_due or now >= self._write_due:
+            self._abort(f"the peer read nothing for {patience.stall:g} s")
+            return
+        if now >= min(self._first_due, self._read_due) and not self._writing:
+            if exchange is not None and not exchange.released:
+                self._reject(408, f"the request body stalled for {patience.stall:g} s (PatienceSettings.stall)")
+            elif exchange is None and self._unparsed:
+                self._reject(408, "the request headers did not arrive in time (PatienceSettings)")
+            else:
+                self.finish()
+        if (retirement := self._age.act(now, None)) is not None:
+            if retirement.abort:
+                self.close("the connection reached its maximum age")
+            else:
+                self.drain()
+        self._arm(now)
+
+    def _arm(self, now: float) -> None:
+        if self._timer is not None:
+            self._timers.cancel(self._timer)
+        if self._scope.cancel_called:
+            return
+        patience = self._settings.patience
+        reading = inf if self._writing else min(self._first_due, self._read_due)
+        poll = now + min(patience.frame, patience.stall, self._max_idle)
+        due = min(poll, reading, self._write_due, self._close_due, self._age.due(None))
+        self._timer = self._timers.add(due, self) if due < inf else None
+
+    def __repr__(self) -> str:
+        state = "closing" if self._closing else "idle" if self._exchange is None else "busy"
+        return f"<Http1Connection {self.peer} {state}>"

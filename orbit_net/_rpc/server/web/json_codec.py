@@ -1,0 +1,92 @@
+"""The ProtoJSON codec of web calls."""
+
+from __future__ import annotations
+
+import json
+from functools import lru_cache
+from importlib import import_module
+from typing import Any, Final
+
+from grpclib.exceptions import GRPCError
+
+from orbit_net._rpc.codec.failures import ElementLimitError
+from orbit_net._rpc.codec.fields import is_compilable
+from orbit_net._rpc.codec.functions import DEPTH
+from orbit_net._rpc.codec.json_reader import from_json
+from orbit_net._rpc.codec.json_writer import to_dict
+from orbit_net.errors import DecodeError, EncodeError, MessageTypeError
+from orbit_net.status import Status
+
+_SHOWN: Final = 512
+"""Characters of a parser's error that go into a status. It may quote the input."""
+_is_compilable: Final = lru_cache(maxsize=4_096)(is_compilable)
+
+dump_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+"""Return compact JSON, in ASCII."""
+
+
+def has_json(message_type: Any) -> bool:
+    """Return whether a class has a JSON form: it is a message of betterproto2 or google.protobuf."""
+    return hasattr(message_type, "DESCRIPTOR") or _is_compilable(message_type)
+
+
+class JsonCodec:
+    """Reads and writes ProtoJSON. Unknown fields are ignored, as in the binary format, so that schemas can evolve.
+
+    ``max_elements`` bounds the values of one message, and with that the CPU time of decoding it.
+    """
+
+    __content_subtype__ = "json"
+
+    def __init__(self, max_elements: int) -> None:
+        self._max_elements = max_elements
+
+    def encode(self, message: Any, message_type: Any) -> bytes:
+        """Return the JSON of ``message``. Raises :class:`EncodeError`."""
+        if not isinstance(message, message_type):
+            raise MessageTypeError(message_type.__name__, type(message).__name__)
+        if _is_compilable(message_type):
+            return dump_json(to_dict(message)).encode()
+        try:
+            return dump_json(import_module("google.protobuf.json_format").MessageToDict(message)).encode()
+        except Exception as error:
+            raise EncodeError(f"{message_type.__name__} cannot be encoded as JSON: {error}") from error
+
+    def decode(self, data: bytes, message_type: Any) -> Any:
+        """Return the message in ``data``.
+
+        Raises :class:`ElementLimitError`, or for invalid input a GRPCError with INVALID_ARGUMENT: people write JSON by
+        hand, and their errors must not look like failures of the server.
+        """
+        if len(data) > self._max_elements and _exceeds(data, self._max_elements):
+            raise ElementLimitError(f"the JSON has more than {self._max_elements} elements")
+        try:
+            text = data.decode()
+            if _is_compilable(message_type):
+                return from_json(message_type, text, ignore_unknown=True)
+            return _from_google(message_type, text)
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {str(error)[:_SHOWN]}") from error
+
+
+def _from_google(message_type: Any, text: str) -> Any:
+    try:
+        parse = import_module("google.protobuf.json_format").Parse
+        return parse(text, message_type(), ignore_unknown_fields=True, max_recursion_depth=DEPTH)
+    except Exception as error:
+        raise DecodeError(f"{message_type.__name__}: {error}") from error
+
+
+def _exceeds(data: bytes, limit: int) -> bool:
+    """Return whether a JSON text has more than ``limit`` values, without parsing it."""
+    if _count(data) <= limit:
+        return False
+    # Punctuation inside strings does not count.
+    bare = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    # A value has at most four quotes, with its key.
+    return bare.count(b'"') > 4 * limit or _count(b"".join(bare.split(b'"')[::2])) > limit
+
+
+def _count(data: bytes) -> int:
+    """Count the characters that precede an element of an array or an object."""
+    return data.count(b",") + data.count(b"[") + data.count(b"{")

@@ -1,0 +1,77 @@
+"""The settings of a server's web protocols."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance, invalid_argument
+from orbit_net.errors import ConfigurationError
+
+_ORIGIN: Final = re.compile(r"\*|[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(:\d{1,5})?")
+_DEFAULT_PORT: Final = re.compile(r"http://.*:80|https://.*:443")
+_SERVICE: Final = re.compile(r"\w+(\.\w+)*", re.ASCII)
+_PATH: Final = re.compile(r"/[\w./~-]*", re.ASCII)
+
+_INTERNAL: Final = ("/orbit.", "/etcdserverpb.", "/grpc.channelz.")
+"""Path prefixes of the services that nodes and operators use."""
+
+
+@set_module("orbit_net.server")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WebSettings:
+    """Settings for Connect, gRPC-Web and JSON clients. Limits and timeouts are those of :class:`ServerSettings`.
+
+    Args:
+        cors_origins: The origins whose pages may call the server, such as ``https://shop.example``, or ``*`` for all.
+            By default only pages of the server's own origin can.
+        cors_credentials: Let those pages send cookies and client certificates. Not allowed with ``*``.
+        health_path: The path of the ``GET`` health endpoint, or "" for none.
+        internal_services: Full names of cluster and operator services to serve to web clients, such as
+            ``etcdserverpb.KV``. The others of them accept only native gRPC.
+
+    Raises:
+        ConfigurationError: A value is invalid.
+    """
+
+    cors_origins: tuple[str, ...] = ()
+    cors_credentials: bool = False
+    health_path: str = "/healthz"
+    internal_services: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        self._check_names("cors_origins", _ORIGIN, "a list of origins like 'https://shop.example': lower case, no path")
+        self._check_names("internal_services", _SERVICE, "a list of full service names like 'etcdserverpb.KV'")
+        instance("WebSettings.cors_credentials", self.cors_credentials, bool, optional=False)
+        instance("WebSettings.health_path", self.health_path, str, optional=False)
+        if self.health_path and not _PATH.fullmatch(self.health_path):
+            raise invalid_argument("WebSettings.health_path", self.health_path, "a path like '/healthz', or ''")
+        if any(map(_DEFAULT_PORT.fullmatch, self.cors_origins)):
+            raise invalid_argument(
+                "WebSettings.cors_origins", self.cors_origins, "without default ports, which browsers omit"
+            )
+        if self.cors_credentials and "*" in self.cors_origins:
+            raise ConfigurationError("WebSettings.cors_credentials needs explicit cors_origins, not '*'")
+
+    def _check_names(self, name: str, pattern: re.Pattern[str], expected: str) -> None:
+        given: Any = getattr(self, name)
+        is_list = isinstance(given, (list, tuple, set, frozenset))
+        if not is_list or not all(isinstance(each, str) and pattern.fullmatch(each) for each in given):
+            raise invalid_argument(f"WebSettings.{name}", given, expected)
+        object.__setattr__(self, name, tuple(given))
+
+
+def web_settings(web: Any) -> WebSettings | None:
+    """Return the settings that a ``web=`` argument stands for, or None if the web protocols are off."""
+    if isinstance(web, WebSettings):
+        return web
+    if web is not None and not isinstance(web, bool):
+        raise invalid_argument("web", web, "True, False or a WebSettings")
+    return WebSettings() if web else None
+
+
+def is_closed(settings: WebSettings, path: str) -> bool:
+    """Return whether a method path belongs to an internal service that ``settings`` do not name."""
+    return path.startswith(_INTERNAL) and path[1:].partition("/")[0] not in settings.internal_services
