@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Self
 
 import anyio
 import anyio.lowlevel
+import h11
 
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
@@ -80,29 +82,41 @@ class HttpPage(Openable):
     async def _serve(self, transport: ByteStream) -> None:
         try:
             with anyio.move_on_after(_TIMEOUT):
-                await transport.send(await self._answer(await _head(transport)))
+                await transport.send(await self._respond(transport))
                 await transport.send_eof()
         except (anyio.EndOfStream, *LOST):
             pass  # the client disconnected
         finally:
             await close_stream(transport, 1.0)
 
-    async def _answer(self, head: bytes) -> bytes:
-        """Return the response to a request whose head is ``head``; b"" stands for one that is too long."""
-        method, _, rest = head.partition(b"\r\n")[0].partition(b" ")
-        target, _, version = rest.partition(b" ")
-        if not head:
-            return _response("431 Request Header Fields Too Large", _PLAIN, b"")
-        if not version.startswith(b"HTTP/1."):
-            return _response("400 Bad Request", _PLAIN, b"")
-        if target.partition(b"?")[0] != self._path.encode():
-            return _response("404 Not Found", _PLAIN, f"see {self._path}\n".encode())
-        if method not in (b"GET", b"HEAD"):
-            return _response("405 Method Not Allowed", _PLAIN, b"", "Allow: GET, HEAD\r\n")
+    async def _respond(self, transport: ByteStream) -> bytes:
+        """Read a request, and return the response."""
+        http, method = h11.Connection(h11.SERVER, max_incomplete_event_size=_MAX_HEAD), b""
+        try:
+            request = await _read_request(transport, http)
+        except h11.RemoteProtocolError as error:
+            status, content_type, body = HTTPStatus(error.error_status_hint), _PLAIN, b""
+        else:
+            method = request.method
+            status, content_type, body = await self._answer(request)
+        headers = [("Content-Type", content_type), ("Content-Length", str(len(body))), ("Connection", "close")]
+        if status is HTTPStatus.METHOD_NOT_ALLOWED:
+            headers.append(("Allow", "GET, HEAD"))
+        head = http.send(h11.Response(status_code=status, reason=status.phrase, headers=headers))
+        return head if method == b"HEAD" else head + http.send(h11.Data(body))
+
+    async def _answer(self, request: h11.Request) -> tuple[HTTPStatus, str, bytes]:
+        """Return the status, content type and body of the response."""
+        if not request.http_version.startswith(b"1."):
+            return HTTPStatus.BAD_REQUEST, _PLAIN, b""
+        if request.target.partition(b"?")[0] != self._path.encode():
+            return HTTPStatus.NOT_FOUND, _PLAIN, f"see {self._path}\n".encode()
+        if request.method not in (b"GET", b"HEAD"):
+            return HTTPStatus.METHOD_NOT_ALLOWED, _PLAIN, b""
         body = await self._body()
         if body is None:
-            return _response("500 Internal Server Error", _PLAIN, b"see the log\n")
-        return _response("200 OK", self._content_type, body, headers_only=method == b"HEAD")
+            return HTTPStatus.INTERNAL_SERVER_ERROR, _PLAIN, b"see the log\n"
+        return HTTPStatus.OK, self._content_type, body
 
     async def _body(self) -> bytes | None:
         """Return the page; None, with a line in the log, where that fails."""
@@ -121,16 +135,10 @@ class HttpPage(Openable):
         return f"<HttpPage {self._path} on {', '.join(self.addresses) or 'no address'}>"
 
 
-async def _head(transport: ByteStream) -> bytes:
-    """Read a request's head, up to the blank line. Return b"" if it is too long."""
-    received = b""
-    while b"\r\n\r\n" not in received:
-        if len(received) > _MAX_HEAD:
-            return b""
-        received += await transport.receive(4_096)
-    return received
-
-
-def _response(status: str, content_type: str, body: bytes, more: str = "", *, headers_only: bool = False) -> bytes:
-    head = f"HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}\r\n{more}"
-    return f"{head}Connection: close\r\n\r\n".encode() + (b"" if headers_only else body)
+async def _read_request(transport: ByteStream, http: h11.Connection) -> h11.Request:
+    """Read a request's head. Raises :class:`h11.RemoteProtocolError` if it is malformed or too long."""
+    # As HTTP/1.0, for which h11 demands no Host: workers of earlier releases and simple scripts send none.
+    http.receive_data((await transport.receive(4_096)).replace(b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", 1))
+    while not isinstance(event := http.next_event(), h11.Request):
+        http.receive_data(await transport.receive(4_096))
+    return event

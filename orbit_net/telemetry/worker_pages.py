@@ -53,7 +53,7 @@ def _found_in(folder: str | os.PathLike[str]) -> list[tuple[Path]]:
 async def _read(path: str) -> str:
     stream = await connect(UnixAddress(path))
     try:
-        await stream.send(b"GET /metrics HTTP/1.1\r\n\r\n")
+        await stream.send(b"GET /metrics HTTP/1.0\r\n\r\n")
         answer = b"".join([part async for part in stream])
     finally:
         await close_stream(stream, 1.0)

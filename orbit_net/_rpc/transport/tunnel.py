@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,8 +25,6 @@ _LONGEST: Final = 16_384
 """The size limit in bytes of a proxy's response head."""
 _CHUNK: Final = 4_096
 _SHOWN: Final = 120
-_END: Final = re.compile(rb"\r?\n\r?\n")
-_STATUS: Final = re.compile(rb"HTTP/1\.[01] ([1-5]\d\d)(?: [^\r\n]*)?\r?\n")
 _BEGINNING: Final = b"HTTP/1."
 
 
@@ -95,33 +92,34 @@ def _reason(error: BaseException, timeout: float) -> str | None:
 
 async def _open(stream: ByteStream, proxy: Proxy, address: TcpAddress) -> bytes:
     """Send CONNECT and read the response. Return any bytes after it, which belong to the tunnel."""
-    await stream.send(_request(proxy, address))
-    answer = b""
-    while True:
-        end = _END.search(answer)
-        if end is None:
-            # Check the first bytes early: another protocol may never send a blank line.
-            if not _looks_like_http(answer):
-                raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}")
-            if len(answer) > _LONGEST:
-                raise _TunnelError(f"the proxy's response has more than {_LONGEST} bytes of headers")
-            answer += await stream.receive(_CHUNK)
-            continue
-        status = _STATUS.match(answer)
-        if status is None:
-            raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}")
-        if status[1].startswith(b"2"):
-            return answer[end.end() :]
-        if not status[1].startswith(b"1"):
-            raise _TunnelError(f"the proxy answered CONNECT with {_text(answer)}{_advice(status[1], proxy)}")
-        answer = answer[end.end() :]  # an interim response, RFC 9110 §15.2
+    import h11  # noqa: PLC0415 - only needed with a proxy
 
-
-def _request(proxy: Proxy, address: TcpAddress) -> bytes:
-    lines = [f"CONNECT {address.authority} HTTP/1.1", f"Host: {address.authority}"]
+    http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_LONGEST)
+    headers = [("Host", address.authority)]
     if proxy.authorization is not None:
-        lines.append(f"Proxy-Authorization: {proxy.authorization}")
-    return "\r\n".join([*lines, "", ""]).encode()
+        headers.append(("Proxy-Authorization", proxy.authorization))
+    try:
+        request = h11.Request(method="CONNECT", target=address.authority, headers=headers)
+    except (h11.LocalProtocolError, UnicodeError):
+        raise _TunnelError("the host name is not valid in an HTTP request") from None
+    await stream.send(http.send(request) + http.send(h11.EndOfMessage()))
+    while True:
+        answer = http.trailing_data[0]
+        # Check the first bytes early: another protocol may never send a blank line.
+        if not _looks_like_http(answer):
+            raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}")
+        try:
+            event = http.next_event()
+        except h11.RemoteProtocolError as error:
+            if error.error_status_hint == 431:
+                raise _TunnelError(f"the proxy's response has more than {_LONGEST} bytes of headers") from None
+            raise _TunnelError(f"the proxy does not speak HTTP: it sent {_text(answer)}") from None
+        if isinstance(event, h11.Response):
+            if event.status_code < 300:
+                return http.trailing_data[0]
+            raise _TunnelError(f"the proxy answered CONNECT with {_text(answer)}{_advice(event.status_code, proxy)}")
+        if event is h11.NEED_DATA:  # otherwise an interim response, RFC 9110 §15.2
+            http.receive_data(await stream.receive(_CHUNK))
 
 
 def _looks_like_http(answer: bytes) -> bool:
@@ -134,8 +132,8 @@ def _text(answer: bytes) -> str:
     return repr(line[:_SHOWN].decode("latin-1")) + ("…" if len(line) > _SHOWN else "")
 
 
-def _advice(status: bytes, proxy: Proxy) -> str:
-    if status != b"407":
+def _advice(status: int, proxy: Proxy) -> str:
+    if status != 407:
         return ""
     return ": it does not accept the credentials" if proxy.authorization else ": it wants credentials in its URL"
 
