@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net.server import WebSettings
 
 
 def find_application(place: str) -> Any:
@@ -71,24 +72,24 @@ def is_lifespan(found: Any) -> bool:
     return hasattr(found, "__aenter__") and not is_application
 
 
-def new_server(place: str) -> AbstractAsyncContextManager[Server]:
+def new_server(place: str, web: WebSettings | None = None) -> AbstractAsyncContextManager[Server]:
     """Return a server for the services at ``MODULE:OBJECT``, with health and reflection added.
 
     The object may also be a server, or an async context manager that yields an open server or the services.
     """
     found = call_factory(find_application(place), None)
     if is_lifespan(found):
-        return _server_within(found)
-    return found if isinstance(found, Server) else _server_of(found)
+        return _server_within(found, web)
+    return _own_server(found, web) if isinstance(found, Server) else _server_of(found, web)
 
 
 @asynccontextmanager
-async def _server_within(lifespan: AbstractAsyncContextManager[Any]) -> AsyncIterator[Server]:
+async def _server_within(lifespan: AbstractAsyncContextManager[Any], web: WebSettings | None) -> AsyncIterator[Server]:
     async with lifespan as found:
         if isinstance(found, Server):
-            yield found
+            yield _own_server(found, web)
         else:
-            async with _server_of(yielded(found)) as server:
+            async with _server_of(yielded(found), web) as server:
                 yield server
 
 
@@ -99,7 +100,13 @@ def yielded(found: Any) -> Any:
     return found
 
 
-def _server_of(found: Any) -> Server:
+def _own_server(server: Server, web: WebSettings | None) -> Server:
+    if web is not None:
+        raise ConfigurationError("the application creates its own Server: pass web= to it, and omit --web")
+    return server
+
+
+def _server_of(found: Any, web: WebSettings | None) -> Server:
     services, actors = _classify(found)
     if actors:
         raise ConfigurationError(
@@ -109,7 +116,7 @@ def _server_of(found: Any) -> Server:
     for name in service_names(services):
         registry.set(name, ServingStatus.SERVING)
     served = [*services, GrpcHealthService(registry)]
-    return Server([*served, Reflection(served)])
+    return Server([*served, Reflection(served)], web=web or False)
 
 
 def call_factory(application: Any, config: NodeConfig | None) -> Any:

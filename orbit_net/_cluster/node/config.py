@@ -23,7 +23,7 @@ from orbit_net.model import NodeId
 from orbit_net.net import parse_target
 from orbit_net.raft import RaftConfig
 from orbit_net.security import ClusterSecurity
-from orbit_net.server import ServerSettings
+from orbit_net.server import ServerSettings, WebSettings
 from orbit_net.transactions import ParticipantConfig, TransactionConfig
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ class NodeConfig:
     directory: DirectorySettings = field(default_factory=DirectorySettings)
     security: ClusterSecurity | None = None
     server: ServerSettings = field(default_factory=ServerSettings)
+    web: WebSettings | None = None
     transport: TransportConfig = field(default_factory=TransportConfig)
     actors: ActorSettings = field(default_factory=ActorSettings)
     raft: RaftConfig = field(default_factory=RaftConfig)
@@ -67,9 +68,9 @@ class NodeConfig:
     drain: DrainLimits = field(default_factory=DrainLimits)
 
     def __post_init__(self) -> None:
-        kinds = {**SECTIONS, "security": ClusterSecurity, "participants": ParticipantConfig}
+        kinds = {**SECTIONS, "security": ClusterSecurity, "participants": ParticipantConfig, "web": WebSettings}
         for name, kind in kinds.items():
-            instance(f"NodeConfig.{name}", getattr(self, name), kind, optional=name == "security")
+            instance(f"NodeConfig.{name}", getattr(self, name), kind, optional=name in ("security", "web"))
         try:
             peers = KEYS[PEERS].kind.read(self.peers)
         except WrongValue as error:
@@ -158,12 +159,14 @@ def _section(section: str, settings: Mapping[str, Setting]) -> Any:
     # Pass only the keys that were set: a default may depend on the other values.
     given = {name.partition(".")[2]: settings[name].value for name in names if settings[name].place != "default"}
     made = SECTIONS[section](**given)
+    if section == "web":
+        return made.web_settings()
     return made.cluster_security() if section == "security" else made
 
 
 def _section_error(section: str, text: str, settings: Mapping[str, Setting]) -> ConfigIssue:
     """Convert a settings object's validation error to one that names configuration keys."""
-    kind = SECTIONS[section].__name__
+    kind = "WebSettings" if section == "web" else SECTIONS[section].__name__
     # The error text contains the field names, which identify the keys.
     meant = [
         f"{section}.{one.name}"

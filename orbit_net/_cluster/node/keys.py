@@ -24,6 +24,7 @@ from orbit_net._cluster.node.sections import (
     NodeSettings,
     SecuritySettings,
     TelemetrySettings,
+    WebSection,
 )
 from orbit_net.client import TransportConfig
 from orbit_net.messaging import ActorSettings
@@ -47,6 +48,7 @@ SECTIONS: Final[Mapping[str, type]] = {
     "directory": DirectorySettings,
     "security": SecuritySettings,
     "server": ServerSettings,
+    "web": WebSection,
     "transport": TransportConfig,
     "actors": ActorSettings,
     "raft": RaftConfig,

@@ -128,7 +128,9 @@ class OrbitNode(Openable):
         if config.telemetry.reflection:
             served.append(Reflection(served))
         tls = None if security is None else security.tls
-        server = Server(served, settings=server_settings(config), tls=tls, interceptors=interceptors)
+        server = Server(
+            served, settings=server_settings(config), tls=tls, interceptors=interceptors, web=config.web or False
+        )
         registry.add(self.transactions.sender.pool)
         return registry.add(server)
 

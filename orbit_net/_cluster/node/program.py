@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.node.config import NodeConfig
     from orbit_net._cluster.node.orbit_node import OrbitNode
-    from orbit_net.server import Server
+    from orbit_net.server import Server, WebSettings
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -76,21 +76,25 @@ class _Listening:
         notify("READY=1", f"STATUS=serving on {where}")
 
 
-def _worker_server(place: str, form: str) -> AbstractAsyncContextManager[Server]:
+def _worker_server(place: str, form: str, web: WebSettings | None) -> AbstractAsyncContextManager[Server]:
     """Set up logging and create the server in a freshly spawned worker process."""
     log_to_stderr(form=form)
-    return new_server(place)
+    return new_server(place, web)
 
 
-async def serve_module(place: str, address: str, *, workers: int = 1, form: str = "text") -> None:
+async def serve_module(
+    place: str, address: str, *, workers: int = 1, form: str = "text", web: WebSettings | None = None
+) -> None:
     """Serve the application ``MODULE:OBJECT`` in ``workers`` processes until a signal arrives.
 
     ``form`` is the workers' log format, as in :func:`log_to_stderr`.
     """
     if workers > 1:
-        new_server(place)  # report an invalid application once, not in each worker
-        await serve_workers(partial(_worker_server, place, form), address, workers=workers, task_status=_Listening())
+        new_server(place, web)  # report an invalid application once, not in each worker
+        await serve_workers(
+            partial(_worker_server, place, form, web), address, workers=workers, task_status=_Listening()
+        )
     else:
-        async with new_server(place) as server:
+        async with new_server(place, web) as server:
             await server.serve(address, task_status=_Listening())
     notify("STOPPING=1")

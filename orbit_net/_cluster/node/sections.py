@@ -28,6 +28,7 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
 from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.server import WebSettings
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -183,6 +184,24 @@ class SecuritySettings(_Section):
             )
         secret = ClusterSecret(*self.secrets) if self.secrets else None
         return ClusterSecurity(tls=tls, secret=secret, trusted=self.trusted)
+
+
+@dataclass(frozen=True, slots=True)
+class WebSection(_Section):
+    """The ``[web]`` section of a node's configuration: Connect, gRPC-Web and JSON on the node's port."""
+
+    enabled: bool = key(Flag(), "serve the application's services to browsers and curl too", default=False)
+    cors_origins: tuple[str, ...] = key(Listing(Text()), "the origins whose pages may call the node, or `*`", ())
+    cors_credentials: bool = key(Flag(), "let those pages send cookies and client certificates", default=False)
+    health_path: str = key(Text(), "the path of the `GET` health endpoint", "/healthz")
+    internal_services: tuple[str, ...] = key(
+        Listing(Text()), "the node's own services to serve over the web, such as `etcdserverpb.KV`", ()
+    )
+
+    def web_settings(self) -> WebSettings | None:
+        """Return the server's web settings, or None unless they are enabled."""
+        settings = WebSettings(**{one.name: getattr(self, one.name) for one in fields(self) if one.name != "enabled"})
+        return settings if self.enabled else None
 
 
 @set_module("orbit_net.node")

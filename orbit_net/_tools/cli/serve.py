@@ -20,6 +20,7 @@ from orbit_net._cluster.node.reloader import run_reloading
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._tools.cli.failure import Failure
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.server import WebSettings
 
 _LISTEN = "127.0.0.1:50051"
 
@@ -38,6 +39,11 @@ def run(
         Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of a node, in TOML.")
     ] = None,
     listen: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Where to listen.")] = None,
+    web: Annotated[bool, typer.Option("--web", help="Also serve browsers and curl: Connect, gRPC-Web, JSON.")] = False,
+    cors_origin: Annotated[
+        list[str] | None,
+        typer.Option(metavar="ORIGIN", help="Let pages of this origin call; implies --web. Repeatable."),
+    ] = None,
     workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
     loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
     reload: Annotated[bool, typer.Option("--reload", help="Restart when a file changes (for development).")] = False,
@@ -59,13 +65,18 @@ def run(
         raise Failure(f"trio is not installed: {install_command('trio')}", 2)
     if reload:
         return _reload(config)
+    web = web or bool(cors_origin)
     found = None if application is None else find_application(application)
     if isinstance(found, OrbitNode):
         if config is not None or listen is not None:
             raise Failure(f"{application} is an OrbitNode with its own configuration: omit --config and --listen", 2)
+        if web:
+            raise Failure(f"{application} is an OrbitNode with its own configuration: set web there, not with --web", 2)
         _serve_node(partial(serve_node, found), found.config, workers, loop, json=json)
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
+        if web:
+            given["web"] = {"enabled": True, **({"cors_origins": cors_origin} if cors_origin else {})}
         settings = NodeConfig.load(config, **given)
         found = call_factory(found, settings)
         if is_lifespan(found):
@@ -78,7 +89,9 @@ def run(
     else:
         form = "json" if json else "text"
         log_to_stderr(form=form)
-        anyio.run(partial(serve_module, application, listen or _LISTEN, workers=workers, form=form), backend=loop)
+        chosen = WebSettings(cors_origins=tuple(cors_origin or ())) if web else None
+        serve = partial(serve_module, application, listen or _LISTEN, workers=workers, form=form, web=chosen)
+        anyio.run(serve, backend=loop)
     return None
 
 

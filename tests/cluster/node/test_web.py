@@ -1,0 +1,48 @@
+"""The ``[web]`` section: a node serves its application to web clients, and its own services only by name."""
+
+import anyio
+import pytest
+
+from orbit_net.errors import ConfigurationError
+from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.server import WebSettings
+from support.patience import HANG
+from support.web import JSON, Http1Client, Notes
+
+NODE = {"name": "a", "listen": "127.0.0.1:0", "raft": True, "data": ":memory:"}
+
+
+def load(environment=None, **sections):
+    return NodeConfig.load(environment=environment or {}, node=NODE, **sections)
+
+
+def test_the_web_protocols_are_off_unless_enabled():
+    assert load(web={"cors_origins": ["https://a.example"]}).web is None
+    variables = {"ORBIT_NET_WEB_ENABLED": "true", "ORBIT_NET_WEB_CORS_ORIGINS": "https://a.example,http://b:1"}
+    assert load(variables).web == WebSettings(cors_origins=("https://a.example", "http://b:1"))
+
+
+def test_an_invalid_origin_is_reported_with_its_key():
+    with pytest.raises(ConfigurationError, match=r"web\.cors_origins is .*a\.example/"):
+        load(web={"enabled": True, "cors_origins": ["https://a.example/"]})
+
+
+@pytest.mark.anyio
+@pytest.mark.slow
+@pytest.mark.parametrize("named", [[], ["orbit.node.OperatorService"]])
+async def test_only_named_services_of_the_node_are_reachable(named):
+    config = load(
+        web={"enabled": True, "internal_services": named},
+        security={"secrets": ["0123456789abcdefghijklmnopqrstuvwxyzABCD"]},
+    )
+    with anyio.fail_after(HANG):
+        async with OrbitNode(config, [Notes()]) as node:
+            host, _, port = node.address.rpartition(":")
+            async with await anyio.connect_tcp(host, int(port)) as stream:
+                client, reached = Http1Client(stream), set()
+                for path in node.server._handlers:
+                    if (await client.request("PUT", path, JSON)).status != 404:
+                        reached.add(path.split("/")[1])
+                assert (await client.post("Write")).status == 200
+    public = {name for name in reached if name.startswith(("grpc.health.", "grpc.reflection."))}
+    assert reached - public == {"test.Notes", *named}
