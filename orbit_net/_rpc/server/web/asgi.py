@@ -272,29 +272,33 @@ class AsgiApplication(Openable):
             router=router,
         )
         self._server = self._new_server()
+        self._stopped = False
 
     async def open(self) -> Self:
         """Start the application's tasks, unless they run. It can be opened again, also in another event loop."""
         tasks = self._server._tasks  # noqa: SLF001 - this class is a front of the server
         tasks.check_home()
-        if not tasks.running:
-            if tasks.opened:
-                self._server = self._new_server()
+        if self._stopped or not tasks.running:
+            if self._stopped or tasks.opened:
+                self._server, self._stopped = self._new_server(), False
             await self._server.open()
         return self
 
     async def drain(self, grace: float | timedelta = 30.0) -> None:
         """Let open calls finish for up to ``grace`` seconds, then close. See :meth:`Server.drain`."""
+        self._stopped = True
         await self._server.drain(grace)
 
     async def aclose(self) -> None:
-        """Fail open calls with UNAVAILABLE, and stop the application's tasks."""
+        """Fail open and later calls with UNAVAILABLE, and stop the application's tasks."""
+        self._stopped = True
         await self._server.aclose()
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Handle one ASGI connection."""
         if scope["type"] == "http":
-            await self.open()
+            if not self._stopped:
+                await self.open()
             await self._server._serve_asgi(partial(AsgiExchange, scope, receive, send))  # noqa: SLF001
         elif scope["type"] == "lifespan":
             await receive()
