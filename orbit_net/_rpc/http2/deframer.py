@@ -151,9 +151,12 @@ class Deframer:
 
 
 class RawBody(Deframer):
-    """Replaces the deframer for a request that is not native gRPC, and passes on each payload as it is."""
+    """Replaces the deframer for a request that is not native gRPC, and passes on each payload as it is.
 
-    __slots__ = ()
+    While ``lingers`` is set, a response that ends before the request does not reset the stream.
+    """
+
+    lingers = False
 
     def feed(self, data: bytes, position: int, end: int, messages: list[bytes]) -> None:
         """Append ``data[position:end]`` to ``messages``."""

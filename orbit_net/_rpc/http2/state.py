@@ -30,6 +30,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from orbit_net._rpc.http2.counters import Counters
+from orbit_net._rpc.http2.deframer import RawBody
 from orbit_net._rpc.http2.flow_control import FlowControl
 from orbit_net._rpc.http2.frames import DEFAULT_WINDOW, MAX_STREAM_ID, goaway_frame, reset_frame, settings_frame
 from orbit_net._rpc.http2.hpack import HeaderEncoder
@@ -258,7 +259,7 @@ class ConnectionState:
         """Account for a stream whose last byte of ours has been taken for sending."""
         self.guard.call_completed()
         if stream.receive_phase is not Phase.DONE:
-            if self.client:
+            if self.client or (type(stream.deframer) is RawBody and stream.deframer.lingers):
                 return
             # A server that has responded early stops the request with NO_ERROR (RFC 9113 §8.1; gRPC over HTTP/2,
             # "Responses").

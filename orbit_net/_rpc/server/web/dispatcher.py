@@ -141,7 +141,7 @@ class Dispatcher:
 
     def dispatch_stream(self, stream: Stream) -> Call | None:
         """Dispatch an HTTP/2 request that this :meth:`takes`."""
-        return self.dispatch(Http2Exchange(stream))
+        return self.dispatch(Http2Exchange(stream, self._context.timers))
 
     # --- all transports ---
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from h2.errors import ErrorCodes
+
+from orbit_net._rpc.http2.deframer import RawBody
 from orbit_net._rpc.server.response import NO_FIELDS
 from orbit_net._rpc.server.web.exchange import Exchange, Request
 
@@ -14,6 +17,14 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.timers import Timers
+
+
+_LINGER: Final = 1.0
+"""Seconds after an early response until the rest of the request is stopped with a reset (RFC 9113 §8.1).
+
+Some versions of curl discard the response if the reset arrives with it.
+"""
 
 
 class Http2Exchange(Exchange):
@@ -21,7 +32,7 @@ class Http2Exchange(Exchange):
 
     has_trailers = True
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, timers: Timers) -> None:
         block, connection = stream.headers, stream.connection
         assert block is not None
         self.request = Request(block.pseudo[b":method"], block.pseudo[b":path"], block.fields, block.size)
@@ -32,6 +43,7 @@ class Http2Exchange(Exchange):
         self.attributes = connection.attributes
         self._stream = stream
         self._connection = connection
+        self._timers = timers
         stream.on_failure = self._failed
 
     def _failed(self) -> None:
@@ -76,6 +88,29 @@ class Http2Exchange(Exchange):
             self._stream.send_trailers(NO_FIELDS, trailers)
         else:
             self._stream.send_end()
+
+    def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
+        if not self.writable:
+            return
+        stream, wire = self._stream, self._connection.wire
+        wire.send_headers(stream.id, template, [*extra, (b"content-length", b"%d" % len(body))])
+        if self.request.method != b"HEAD":
+            wire.send_body(stream.id, body)
+        if not stream.ended and isinstance(deframer := wire.streams[stream.id].deframer, RawBody):
+            deframer.lingers = True
+            self._timers.add(self._timers.now() + _LINGER, self)
+        stream.send_end()
+
+    def expire(self) -> None:
+        """Stop a request that has not ended since its response."""
+        connection = self._connection
+        state = connection.wire.streams.get(self._stream.id)
+        if state is not None and isinstance(state.deframer, RawBody):
+            state.deframer.lingers = False
+            if state.tail is None:  # otherwise the reset follows the end of the response
+                connection.wire.reset_stream(state.id, ErrorCodes.NO_ERROR)
+        if not connection.closed:
+            connection.flush()
 
     async def room(self) -> None:
         await self._stream.room()

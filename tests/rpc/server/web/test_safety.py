@@ -3,6 +3,7 @@
 import gzip
 import json
 
+import anyio
 import pytest
 
 from orbit_net._rpc.server.web.json_codec import JsonCodec
@@ -11,7 +12,8 @@ from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, MetadataError
 from orbit_net.server import ServerSettings, WebSettings
 from orbit_net.status import Status
-from support.rawpeer import message
+from orbit_net.testing import virtual_time
+from support.rawpeer import message, request_headers
 from support.web import JSON, TRANSPORTS, Notes, Text, Value, web_client
 
 pytestmark = pytest.mark.anyio
@@ -158,6 +160,17 @@ async def test_input_beyond_a_bound_is_rejected_and_the_connection_goes_on(trans
         assert announced.envelopes[0][1].startswith(b"grpc-status: 8")
         assert not notes.calls
         assert (await client.post("Write", fits)).status == 200
+
+
+async def test_an_unfinished_http2_request_is_reset_a_while_after_its_rejection():
+    async with virtual_time(), web_client("http2") as client:
+        fields = request_headers("/test.Notes/Write", content_type="application/json", content_length="5000000")
+        await client.peer.begin()
+        await client.peer.send(client.peer.headers(1, fields))
+        began = anyio.current_time()
+        assert (await client.peer.response(1))[0][":status"] == "429"
+        assert await client.peer.response(1) == (None, b"", 0)
+        assert anyio.current_time() - began == pytest.approx(1)
 
 
 async def test_json_is_bounded_in_depth_and_in_elements():
