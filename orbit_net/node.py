@@ -18,6 +18,7 @@ if TYPE_CHECKING:
         DrainLimits,
         NodeSettings,
         SecuritySettings,
+        StateSettings,
         TelemetrySettings,
     )
 else:
@@ -37,6 +38,7 @@ else:
                 "DrainLimits",
                 "NodeSettings",
                 "SecuritySettings",
+                "StateSettings",
                 "TelemetrySettings",
             ],
         },
@@ -53,6 +55,7 @@ __all__ = [
     "NodeSettings",
     "OrbitNode",
     "SecuritySettings",
+    "StateSettings",
     "TelemetrySettings",
 ]
 

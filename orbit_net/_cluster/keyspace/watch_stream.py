@@ -47,6 +47,7 @@ class WatchStream:
 
     Events are read from the history of ``keyspace`` only when flow control allows sending, so a slow client costs no
     memory. If it falls behind the compaction revision, its watch is cancelled. ``watches`` is the node's registry.
+    ``denial`` returns why the client may not watch a range of keys, or None.
     """
 
     def __init__(
@@ -57,7 +58,9 @@ class WatchStream:
         members: MemberList,
         route: LeaderRoute,
         progress_interval: float,
+        denial: Callable[[bytes, bytes], str | None],
     ) -> None:
+        self._denial = denial
         self._stream = stream
         self._keyspace = keyspace
         self._watches = watches
@@ -136,7 +139,7 @@ class WatchStream:
             return "mvcc: duplicate watch ID provided on the WatchStream"
         if request.range_end not in (b"", b"\0") and request.range_end <= request.key:
             return "mvcc: watcher range is empty"
-        return None
+        return self._denial(request.key, request.range_end)
 
     def _close(self, watch: Watch) -> None:
         del self._open[watch.number]

@@ -13,7 +13,14 @@ from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.node.config_errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.keys import KEYS, PEERS, SECTIONS
 from orbit_net._cluster.node.kinds import WrongValue
-from orbit_net._cluster.node.sections import MEMORY, DirectorySettings, DrainLimits, NodeSettings, TelemetrySettings
+from orbit_net._cluster.node.sections import (
+    MEMORY,
+    DirectorySettings,
+    DrainLimits,
+    NodeSettings,
+    StateSettings,
+    TelemetrySettings,
+)
 from orbit_net._cluster.node.sources import FILE_VARIABLE, read_settings
 from orbit_net._rpc.transport.address import TcpAddress
 from orbit_net.client import TransportConfig
@@ -56,6 +63,7 @@ class NodeConfig:
     node: NodeSettings
     peers: Mapping[str, str] = field(default_factory=dict)
     directory: DirectorySettings = field(default_factory=DirectorySettings)
+    state: StateSettings = field(default_factory=StateSettings)
     security: ClusterSecurity | None = None
     server: ServerSettings = field(default_factory=ServerSettings)
     web: WebSettings | None = None
@@ -227,11 +235,16 @@ def _has_endpoints(endpoints: tuple[str, ...], kind: str) -> str | None:
     return None
 
 
+def _has_database(password: str | None, postgres: str | None) -> str | None:
+    return None if password is None or postgres else "state.password is set, but state.postgres is missing"
+
+
 _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.name", "peers"), _listed),
     (("node.advertise", "node.name", "node.listen", "peers"), _reachable),
     (("node.data", "node.raft", "directory.kind"), _has_data_folder),
     (("directory.endpoints", "directory.kind"), _has_endpoints),
+    (("state.password", "state.postgres"), _has_database),
 )
 """Rules over several keys. An error is reported for the first key of its rule."""
 

@@ -11,13 +11,14 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
-from orbit_net.directory import StaticNodeResolver
+from orbit_net.directory import EtcdSettings, StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
+    from orbit_net._cluster.node.config import NodeConfig
     from orbit_net.directory import ActorClaim, EtcdNodeResolver, NodeChange
     from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 
@@ -196,6 +197,18 @@ class JoinedDirectory:
 
     def __repr__(self) -> str:
         return f"<JoinedDirectory {self._resolver!r}, {self.trouble or 'joined'}>"
+
+
+def etcd_arguments(config: NodeConfig, address: str) -> dict[str, Any]:
+    """Return the arguments of a client of etcd, or of the key space on this node (``address``) and then its peers."""
+    settings, security = config.directory, config.security
+    etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
+    if settings.kind == "raft":
+        others = [other for name, other in config.peers.items() if name != config.node.name]
+        endpoints = (address, *others)
+        if security is not None:
+            tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
+    return {"endpoints": endpoints, "user": settings.user, "password": settings.password, "tls": tls, "settings": etcd}
 
 
 def _hosting(capabilities: NodeCapabilities, types: tuple[str, ...]) -> NodeCapabilities:

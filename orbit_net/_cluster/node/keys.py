@@ -23,6 +23,7 @@ from orbit_net._cluster.node.sections import (
     DrainLimits,
     NodeSettings,
     SecuritySettings,
+    StateSettings,
     TelemetrySettings,
     WebSection,
 )
@@ -46,6 +47,7 @@ PEERS: Final = "peers"
 SECTIONS: Final[Mapping[str, type]] = {
     "node": NodeSettings,
     "directory": DirectorySettings,
+    "state": StateSettings,
     "security": SecuritySettings,
     "server": ServerSettings,
     "web": WebSection,

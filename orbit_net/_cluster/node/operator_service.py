@@ -65,10 +65,14 @@ class OperatorService(OperatorServiceBase):
         """Raise PERMISSION_DENIED unless the caller is authorised."""
         call = current_call()
         reason = self._gate.authorize(call, call.peer)
-        if reason is None and changes and not (_is_local(call.peer) or self._is_member(call.peer)):
+        if reason is None and changes and not self.is_operator(call.peer):
             reason = "this operation requires a node's certificate, or a call from this node's own machine"
         if reason is not None:
             raise self._gate.refusal(call.peer, reason)
+
+    def is_operator(self, peer: Peer) -> bool:
+        """Return whether a peer may change the node, and read the state of its actors."""
+        return _is_local(peer) or self._is_member(peer)
 
     def _is_member(self, peer: Peer) -> bool:
         security = self._parts.config.security

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import signal
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import anyio
 from anyio import to_thread
@@ -24,11 +24,13 @@ from orbit_net._cluster.node.parts import info_of, new_parts, new_transport, ser
 from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
 from orbit_net._cluster.node.removal import watch_membership
 from orbit_net._cluster.node.shutdown import Shutdown
+from orbit_net._cluster.node.state import StoreKind, state_keys
+from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
 from orbit_net.channelz import Channelz, ChannelzRegistry
-from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
 from orbit_net.raft import RaftService
 from orbit_net.reflection import Reflection
@@ -39,8 +41,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
     from orbit_net.interceptor import Interceptor
+    from orbit_net.keyspace import Keyspace
     from orbit_net.messaging import ActorNode
     from orbit_net.model import AddressableReference, NodeId, NodeInfo
+    from orbit_net.net import Peer
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerStream
     from orbit_net.telemetry.prometheus import MetricsServer
@@ -100,6 +104,9 @@ class OrbitNode(Openable):
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
         self._tasks = TaskOwner("a node")
+        self._has_durable = False
+        if parts.keyspace is not None:
+            parts.keyspace._guard.restrict(state_keys(config).root, self._may_access_state)  # noqa: SLF001 - not public
         self._failure: OrbitError | None = None
         self._joining: anyio.CancelScope | None = None
 
@@ -133,6 +140,12 @@ class OrbitNode(Openable):
         )
         registry.add(self.transactions.sender.pool)
         return registry.add(server)
+
+    def _may_access_state(self, peer: Peer) -> bool:
+        """Return whether a client may use the state store's keys. They are ordinary keys until they are needed."""
+        keys = cast("Keyspace", self._parts.state_machine).versions
+        is_needed = self._has_durable or keys.get(state_keys(self.config).format) is not None
+        return not is_needed or self._operators.is_operator(peer)
 
     @property
     def node_id(self) -> NodeId:
@@ -209,12 +222,14 @@ class OrbitNode(Openable):
             await self.raft.start(new_transport(self.config))
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         await self._parts.homes.open(self.transactions)
+        await self._open_store()
         await self.server.open()
         await self.actors.open()
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
         self._parts.homes.address = info.target
+        self._parts.store.set_address(info.target)
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks
         if self._parts.keyspace is not None:
@@ -227,6 +242,20 @@ class OrbitNode(Openable):
         if self.raft is not None:
             self._tasks.start_soon(self._watch_raft, self.raft)
             self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)
+
+    async def _open_store(self) -> None:
+        """Open the state store. One that is down may come up later, so only one that is unusable fails the start."""
+        store = self._parts.store
+        if store.database is None:
+            return
+        await store.database.open()
+        if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and self._has_durable):
+            try:
+                await store.database.prepare()
+            except Unusable:
+                raise
+            except StorageError as error:
+                _log.warning("%s cannot reach its state store, retrying on each use: %s", self.node_id, error)
 
     async def _join(self, info: NodeInfo) -> None:
         with anyio.CancelScope() as self._joining:
@@ -249,6 +278,8 @@ class OrbitNode(Openable):
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""
         # Actors close first: they release their entries in the directory, which may be on this server.
         closers = [self._tasks.close, self.actors.aclose]
+        if self._parts.store.database is not None:
+            closers.append(self._parts.store.database.aclose)
         if not isinstance(self.directory, PeerDirectory):
             closers.append(self.directory.aclose)
         closers += [self.server.aclose, self.transactions.aclose, self._parts.homes.aclose]

@@ -7,10 +7,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
+from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.homes import HomeDirectory
+from orbit_net._cluster.node.state import NodeStore
 from orbit_net._rpc.transport.address import TcpAddress
-from orbit_net.directory import EtcdNodeResolver, EtcdSettings
+from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.messaging import ActorNode, LinkSettings
@@ -47,6 +48,7 @@ class NodeParts:
     transactions: TransactionNode
     raft: RaftConsensus | None
     keyspace: KeyspaceServer | None
+    store: NodeStore
     metrics: Metrics
     state_machine: StateMachine | IncrementalStateMachine | None
 
@@ -91,6 +93,7 @@ def new_parts(
         ),
         raft=raft,
         keyspace=keyspace,
+        store=NodeStore(config),
         metrics=metrics,
         state_machine=machine,
     )
@@ -154,22 +157,7 @@ def _new_directory(config: NodeConfig, peers: Iterable[NodeInfo]) -> PeerDirecto
 
 
 def _new_resolver(config: NodeConfig, address: str) -> EtcdNodeResolver:
-    """Return a resolver for etcd, or for the key space on this node (``address``) with the peers as fallbacks."""
-    settings, security = config.directory, config.security
-    etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
-    if settings.kind == "raft":
-        others = [other for name, other in config.peers.items() if name != config.node.name]
-        endpoints = (address, *others)
-        if security is not None:
-            tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
-    return EtcdNodeResolver(
-        endpoints,
-        namespace=config.node.namespace,
-        user=settings.user,
-        password=settings.password,
-        tls=tls,
-        settings=etcd,
-    )
+    return EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address))
 
 
 def new_transport(config: NodeConfig) -> GrpcRaftTransport:

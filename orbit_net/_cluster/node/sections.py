@@ -10,6 +10,7 @@ from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import shown
 from orbit_net._cluster.node.kinds import (
     Choice,
+    Count,
     FilePath,
     Flag,
     HostPort,
@@ -23,6 +24,7 @@ from orbit_net._cluster.node.kinds import (
     WrongValue,
     is_secret,
 )
+from orbit_net._cluster.state.postgres_url import URL_FORM, PostgresUrl
 from orbit_net.directory import EtcdSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -139,6 +141,24 @@ class DirectorySettings(_Section):
         if self.ca is None and self.certificate is None:
             return None
         return TlsConfig(certificate=self.certificate, private_key=self.private_key, ca=self.ca)
+
+
+@set_module("orbit_net.node")
+@dataclass(frozen=True, slots=True)
+class StateSettings(_Section):
+    """The ``[state]`` section of a node's configuration: the store of durable actors' state and reminders.
+
+    Without ``postgres`` it is the actor directory's key space or etcd, or for a single node SQLite in its data folder.
+    """
+
+    postgres: str | None = key(
+        Secret(URL_FORM, PostgresUrl.parse),
+        "the URL of a PostgreSQL database for the state of durable actors; needs the extra `postgres`",
+        None,
+    )
+    password: str | None = key(Secret(), "the PostgreSQL password, instead of one in the URL", None)
+    connections: int = key(Count(), "maximum pooled connections to PostgreSQL", 4)
+    timeout: float = key(Span(), "timeout of one request to the state store", 10.0)
 
 
 @set_module("orbit_net.node")

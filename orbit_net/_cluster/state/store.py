@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 MAX_WRITES: Final = 32
 """Maximum actors in one commit. At three operations each, it fits etcd's default of 128 per transaction."""
-MAX_COMMIT_BYTES: Final = 1 << 20
-"""Maximum total ``data`` of one commit. With the IDs, it fits etcd's default request size of 1.5 MiB."""
+MAX_COMMIT_BYTES: Final = 1 << 19
+"""Maximum total ``data`` of one commit. With the IDs and in base64, it fits the key space's Raft command of 1 MiB."""
 MAX_ID: Final = 2_048
 """Maximum length of an actor ID, which consists of printable ASCII without spaces."""
 

@@ -26,7 +26,7 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final = {
-    "backup": Command("orbit_net._tools.cli.backup", "back up the keys and the transactional state of a cluster"),
+    "backup": Command("orbit_net._tools.cli.backup", "back up the keys and the state of the actors of a cluster"),
     "bench": Command("orbit_net._tools.cli.bench", "load-test a server, and report throughput and latency"),
     "call": Command("orbit_net._tools.cli.call", "call a method of any server"),
     "codec": Command("orbit_net._tools.cli.codec", "inspect the compiled codec", is_plain=True),
@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "move-leader": Command("orbit_net._tools.cli.move_leader", "transfer Raft leadership to another member"),
     "serve": Command("orbit_net._tools.cli.serve", "run a node, or the services of a module"),
     "snapshot": Command("orbit_net._tools.cli.snapshot", "save all keys of a cluster; check and restore backups"),
+    "state": Command("orbit_net._tools.cli.state", "copy the state of durable actors from one store to another"),
     "status": Command("orbit_net._tools.cli.status", "show the nodes of a cluster and their problems"),
     "top": Command("orbit_net._tools.cli.top", "monitor a cluster live"),
     "tx": Command("orbit_net._tools.cli.tx", "list a node's transactions, and resolve those in doubt"),

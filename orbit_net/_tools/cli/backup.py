@@ -36,7 +36,7 @@ def run(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Save the transactional state and Raft's state of a running cluster, as they are at one moment.
+    """Save a running cluster: durable actors' state and reminders, transactional state, and Raft's state.
 
     Every node that stores transactional state must be up. New transactions wait until the nodes have copied it in
     memory. FILE is replaced only by a complete backup that was verified. 'orbit-net snapshot restore' restores it.
@@ -72,7 +72,7 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
             )
         for step in range(_STEPS + 1):
             for stream in streams:
-                await stream.send_message(BackupRequest(), end=step == _STEPS)
+                await stream.send_message(BackupRequest(actors=stream is streams[0]), end=step == _STEPS)
             for stream in streams if step < _STEPS else ():
                 if await _receive(stream) is None:
                     raise Failure("a node ended the backup early")
@@ -82,7 +82,7 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
                 while (part := await _receive(stream)) is not None:
                     snapshots += part.raft is not None
                     # If the leader changed meanwhile there are two snapshots, and either is right.
-                    if snapshots < 2 or part.view is not None or part.records:
+                    if snapshots < 2 or part.view is not None or part.records or part.actors is not None:
                         writer.add(part)
                         progress.update(writer.size)
     return first.raft

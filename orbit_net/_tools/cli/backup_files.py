@@ -10,6 +10,7 @@ from typing import Annotated, BinaryIO, Self
 import typer
 
 from orbit_net._base.log.escape import printable
+from orbit_net._cluster.node.homes.actor_records import count_actors
 from orbit_net._cluster.node.homes.backup import Backup, read_any_backup
 from orbit_net._cluster.node.sources import FILE_VARIABLE
 from orbit_net._cluster.wal import LocalFiles
@@ -83,6 +84,8 @@ def summary(backup: Backup) -> dict[str, int]:
         known |= {"revision": keyspace.revision, "keys": keys, "leases": leases}
     if backup.sections:
         known |= {"shards": len(backup.shards), "states": sum(len(section.states) for section in backup.sections)}
+    if actors := count_actors(backup):
+        known["actors"] = actors
     return known
 
 

@@ -68,7 +68,7 @@ def restore(file: File, *, config: ConfigFile = None, bump_revision: Bump = BUMP
     """Restore a file of 'backup' or 'snapshot save' into the empty data folder of a stopped node.
 
     Run it for every node in [peers], with the same file and options, and then start them. Their names, addresses and
-    number may differ from those of the saved cluster.
+    number may differ from those of the saved cluster. Durable actors go to the node's state store, which must be empty.
 
     Example::
 

@@ -7,18 +7,22 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
+from orbit_net._cluster.keyspace.core.key_range import bounds
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
 from orbit_net._cluster.raft.consensus import check_running
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.security import MemberGate
-from orbit_net.server import Service
+from orbit_net.server import Service, current_call
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
+    from orbit_net.net import Peer
+    from orbit_net.proto.etcdserverpb import TxnRequest
     from orbit_net.raft import RaftConsensus
     from orbit_net.server import ServerStream
 
@@ -37,6 +41,44 @@ class Guard:
         self._consensus = consensus
         self.security = security = consensus.recognition.security
         self._gate = MemberGate(None, None, security)
+        self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
+
+    def restrict(self, prefix: bytes, allows: Callable[[Peer], bool]) -> None:
+        """Reserve the keys under ``prefix`` for the peers that ``allows`` accepts, if the cluster has security."""
+        self._private = prefix, allows
+
+    def objection(self, key: bytes, range_end: bytes = b"") -> str | None:
+        """Return why the current call may not read or write a range of keys, or None if it may."""
+        if self._private is None or self.security is None:
+            return None
+        (prefix, allows), (start, end) = self._private, bounds(key, range_end)
+        if start >= end_of(prefix) or (end is not None and end <= prefix):
+            return None
+        if allows(current_call().peer):
+            return None
+        return (
+            f"etcdserver: permission denied: the keys under {prefix.decode()} hold the state of actors, and require "
+            "a node's certificate, or a call from this node's own machine"
+        )
+
+    def check(self, key: bytes, range_end: bytes = b"") -> None:
+        """Raise PERMISSION_DENIED unless the current call may read and write a range of keys."""
+        if (reason := self.objection(key, range_end)) is not None:
+            raise self._gate.refusal(current_call().peer, reason)
+
+    def check_txn(self, request: TxnRequest) -> None:
+        """Check the keys of a transaction, including those that it only compares."""
+        if self.objection(b"", b"\0") is None:
+            return
+        for compare in request.compare:
+            self.check(compare.key, compare.range_end)
+        for one in (*request.success, *request.failure):
+            if one.request_txn is not None:
+                self.check_txn(one.request_txn)
+            elif (part := one.request_range or one.request_delete_range) is not None:
+                self.check(part.key, part.range_end)
+            elif one.request_put is not None:
+                self.check(one.request_put.key)
 
     def around(
         self, handle: Callable[[ServerStream[Any, Any]], Awaitable[None]]

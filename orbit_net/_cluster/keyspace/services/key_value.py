@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     )
 
 
-_EXPOSED: Final = "they can read and write all keys, which may include the cluster directory"
+_EXPOSED: Final = "they can read and write all keys, which may include the cluster directory and the state of actors"
 _MAX_KEYS: Final = 100_000
 """Maximum keys in one response. Encoding this many takes about a tenth of a second."""
 
@@ -54,6 +54,7 @@ class KeyValueService(Guarded, KvBase):
     async def range(self, request: RangeRequest) -> RangeResponse:
         """Read keys."""
         check_key(request)
+        self._guard.check(request.key, request.range_end)
         self._check_size(request)
         if request.serializable:
             await self._route.wait_consistent()
@@ -65,12 +66,14 @@ class KeyValueService(Guarded, KvBase):
     async def put(self, request: PutRequest) -> PutResponse:
         """Write a key."""
         check_put(request)
+        self._guard.check(request.key)
         self._check_space()
         return await self._route.propose(request, lambda channel, options: KvStub(channel).put(request, **options))
 
     async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
         """Delete keys."""
         check_key(request)
+        self._guard.check(request.key, request.range_end)
         self._check_deletion(request)
         return await self._route.propose(
             request, lambda channel, options: KvStub(channel).delete_range(request, **options)
@@ -79,6 +82,7 @@ class KeyValueService(Guarded, KvBase):
     async def txn(self, request: TxnRequest) -> TxnResponse:
         """Run an atomic compare-and-execute transaction."""
         check_txn(request)
+        self._guard.check_txn(request)
         operations = list(operations_of(request))
         if all(operation.request_range is not None for operation in operations):
             # A transaction with only comparisons has no ``serializable`` flag, so it is linearizable.

@@ -118,6 +118,7 @@ class MaintenanceService(Guarded, MaintenanceBase):
 
     async def snapshot(self, request: SnapshotRequest) -> AsyncIterator[SnapshotResponse]:
         """Stream a snapshot of this member's state, for :func:`~orbit_net.keyspace.read_backup`."""
+        self._guard.check(b"", b"\0")
         header = self._header()
         for piece in with_checksum(self._keyspace.snapshot_pieces()):
             yield SnapshotResponse(header=header, blob=piece)

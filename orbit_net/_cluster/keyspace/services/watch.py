@@ -48,6 +48,8 @@ class WatchService(Guarded, WatchBase):
     async def watch(self, stream: ServerStream[WatchRequest, WatchResponse]) -> None:
         """Serve a watch stream until the client ends it."""
         guards = [self._leader_watch.until_lost] if stream.metadata.get("hasleader") == "true" else []
-        watches = WatchStream(stream, self._keyspace, self._watches, self._members, self._route, self._interval)
+        watches = WatchStream(
+            stream, self._keyspace, self._watches, self._members, self._route, self._interval, self._guard.objection
+        )
         with outside_stream_limit(stream):
             await watches.run(self._leader_watch.until_stopped, *guards)

@@ -1,7 +1,8 @@
 """The file format of a cluster backup.
 
 A file is the line ``orbit-net backup 1``, whose number is the format; ``StatePart`` messages, each after its length in
-four bytes, little-endian; a length of zero; and the SHA-256 of all that.
+four bytes, little-endian; a length of zero; and the SHA-256 of all that. Format 2 starts with records of durable
+actors, which an earlier version would skip; a backup without them has format 1.
 """
 
 from __future__ import annotations
@@ -12,19 +13,21 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from orbit_net._cluster.node.homes.encoding import decode_states, view_from_proto
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Record
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace, read_backup
-from orbit_net.proto.orbit.node import SnapshotHead, StatePart
+from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, SnapshotHead, StatePart
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from orbit_net.model import AddressableReference, NodeId
 
 
 _HEADER: Final = b"orbit-net backup 1\n"
+_HEADER_WITH_ACTORS: Final = b"orbit-net backup 2\n"
 _ANY_HEADER: Final = re.compile(rb"orbit-net backup \d+\n")
 _LENGTH: Final = 4
 _CHECKSUM: Final = 32
@@ -51,6 +54,7 @@ class Backup:
         raft: Describes the snapshot of Raft's state machine, if the cluster had one.
         keyspace: That state machine, if it is the key space.
         snapshot: Its snapshot otherwise.
+        actors: The records of durable actors, if their store was not the key space.
     """
 
     checksum: bytes
@@ -58,11 +62,26 @@ class Backup:
     raft: SnapshotHead | None = None
     keyspace: Keyspace | None = None
     snapshot: list[bytes] = field(default_factory=list)
+    actors: list[Record] | None = None
 
     @property
     def shards(self) -> frozenset[NodeId]:
         """All shards."""
         return frozenset(shard for section in self.sections for shard in section.shards)
+
+
+def actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
+    """Yield records as parts that stay below any client's limit on messages."""
+    page: list[ActorRecord] = []
+    size = 0
+    for record in records:
+        page.append(ActorRecord(actor=record.actor, data=record.data, due=record.due))
+        size += len(record.data)
+        if size >= MAX_COMMIT_BYTES:
+            yield StatePart(actors=ActorRecords(records=page))
+            page, size = [], 0
+    if page:
+        yield StatePart(actors=ActorRecords(records=page))
 
 
 class BackupWriter:
@@ -72,10 +91,11 @@ class BackupWriter:
         self.size = 0
         self._file = file
         self._digest = sha256()
-        self._write(_HEADER)
 
     def add(self, part: StatePart) -> None:
         """Write a part that is not empty."""
+        if not self.size:
+            self._write(_HEADER if part.actors is None else _HEADER_WITH_ACTORS)
         data = _codec.encode(part, StatePart)
         self._write(len(data).to_bytes(_LENGTH, "little") + data)
 
@@ -102,7 +122,7 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
         if not _ANY_HEADER.fullmatch(header):
             backup.raft, backup.keyspace = SnapshotHead(keyspace=True), read_backup(path)
             return backup
-        if header != _HEADER:
+        if header not in (_HEADER, _HEADER_WITH_ACTORS):
             raise DecodeError(f"{path} has a newer format: use the version of orbit_net that wrote it")
         file.seek(0)
         digest = sha256()
@@ -129,6 +149,9 @@ def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
             chunks.append([])
         elif part.raft is not None:
             backup.raft = part.raft
+        elif part.actors is not None:
+            backup.actors = backup.actors or []
+            backup.actors += (Record(one.actor, 0, 0, one.data, one.due) for one in part.actors.records)
         elif part.records and chunks:
             chunks[-1].append(part.records)
         else:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.etcd.fencing import decode_offset
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
+from orbit_net._cluster.node.homes.actor_records import prepare_actors
 from orbit_net._cluster.node.homes.core import UNKNOWN, Home, Record, merge_states
 from orbit_net._cluster.node.homes.store import RecordStore
 from orbit_net._cluster.raft.commands import decode_command
@@ -58,9 +59,11 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
     homes = {shard: Home(each, UNKNOWN, 0) for each in nodes for section in assigned[each] for shard in section.shards}
     # A snapshot of the key space has no transactional state: that is lost, and must not read as initial.
     record = Record(homes or {each: Home(each, UNKNOWN, 0) for each in nodes}, digest[:8].hex())
+    backup, write_actors = prepare_actors(backup, config)
     with closing(RecordStore(folder)) as store:
         store.load()
         store.save(Record(restoring=True))
+        write_actors()
         with closing(DiskVoteLog(folder / "transactions" / "votes")) as log:
             log.load()
             records = (Kept(*each) for each in states.items())

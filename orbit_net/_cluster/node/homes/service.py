@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
@@ -14,6 +14,7 @@ from anyio import to_thread
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.node.homes.backup import actor_parts
 from orbit_net._cluster.node.homes.core import merge_states, names
 from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
 from orbit_net._cluster.raft.state_machine import is_incremental
@@ -30,7 +31,7 @@ from orbit_net.errors import (
     TransactionRefused,
 )
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.node import GetHomesResponse, SnapshotHead, StatePart
+from orbit_net.proto.orbit.node import ActorRecords, GetHomesResponse, SnapshotHead, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceBase, HomesServiceStub
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
@@ -288,14 +289,15 @@ class HomesService(HomesServiceBase):
         self._operators.check(changes=True)
         homes, coordinator = self._homes, self._parts.transactions.coordinator
 
-        async def next_step(*, first: bool = False) -> None:
+        async def next_step(*, first: bool = False) -> BackupRequest:
             if not first:
                 await stream.send_message(StatePart())
-            if await stream.recv_message() is None:
+            if (request := await stream.recv_message()) is None:
                 raise GRPCError(Status.ABORTED, "the backup was abandoned by its client")
+            return request
 
         with _statuses():
-            await next_step(first=True)
+            request = await next_step(first=True)
             if homes.transactional:
                 await self._check_verified()
             with anyio.move_on_after(_PAUSE) as pause, homes.holding():
@@ -311,6 +313,12 @@ class HomesService(HomesServiceBase):
                     await next_step()
             if pause.cancelled_caught:
                 raise GRPCError(Status.ABORTED, f"the backup paused transactions for {_PAUSE:g} s and was abandoned")
+            if request.actors and (store := self._parts.store.outside_raft) is not None:
+                await stream.send_message(StatePart(actors=ActorRecords()))
+                async with aclosing(store.snapshot()) as pages:
+                    async for page in pages:
+                        for part in actor_parts(page):
+                            await stream.send_message(part)
             for parts in (_state_parts(view, Stored(stored.states)), snapshot):
                 async for part in _paced(parts):
                     await stream.send_message(part)

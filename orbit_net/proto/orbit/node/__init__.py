@@ -11,6 +11,8 @@ from ...message_pool import default_message_pool
 
 __all__ = [
     "AcceptLossRequest",
+    "ActorRecord",
+    "ActorRecords",
     "ActorReport",
     "BackupRequest",
     "DrainRequest",
@@ -76,6 +78,28 @@ class AcceptLossRequest(_pb.Message, name="orbit.node.AcceptLossRequest", pool=d
 
 
 @dataclass(eq=False, repr=False)
+class ActorRecord(_pb.Message, name="orbit.node.ActorRecord", pool=default_message_pool):
+    """The state and reminders of one durable actor."""
+
+    actor: "str" = _pb.field(1, "string")
+    """The actor's ID."""
+
+    data: "bytes" = _pb.field(2, "bytes")
+    """The stored JSON document."""
+
+    due: "int | None" = _pb.field(3, "int64", optional=True)
+    """The time of its earliest reminder, in milliseconds since the epoch."""
+
+
+@dataclass(eq=False, repr=False)
+class ActorRecords(_pb.Message, name="orbit.node.ActorRecords", pool=default_message_pool):
+    """A page of the state store."""
+
+    records: "list[ActorRecord]" = _pb.field(1, "message", repeated=True)
+    """The records, in the order of their IDs."""
+
+
+@dataclass(eq=False, repr=False)
 class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_message_pool):
     """The actors of one type."""
 
@@ -95,6 +119,9 @@ class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_messa
 @dataclass(eq=False, repr=False)
 class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_message_pool):
     """Starts the next step of a backup."""
+
+    actors: "bool" = _pb.field(1, "bool")
+    """In the first request: also send the records of durable actors, unless the key space has them. One node is asked."""
 
 
 @dataclass(eq=False, repr=False)
@@ -442,6 +469,9 @@ class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_p
 
     snapshot: "bytes" = _pb.field(4, "bytes")
     """Continues it."""
+
+    actors: "ActorRecords | None" = _pb.field(5, "message", optional=True)
+    """Records of the state store. An empty store sends one empty page."""
 
 
 @dataclass(eq=False, repr=False)

@@ -1,0 +1,200 @@
+"""The state store of every database: it combines concurrent commits, and concurrent loads, into batches."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import anyio
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
+from orbit_net._cluster.state.backend import PAGE
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_WRITES, CommitFailed, CommitUnknown
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+
+    from orbit_net._cluster.state.backend import Backend, Commit
+    from orbit_net._cluster.state.store import Due, Record
+
+_OPERATIONS: Final = 127
+"""etcd's default limit, less one for the backend. It counts each commit, and three for each write of the largest."""
+_MAX_BATCH_WRITES: Final = 160
+"""At five parameters each, they fit the 999 of a statement in old versions of SQLite."""
+_OVERHEAD: Final = 512
+"""Bytes allowed for the keys and conditions of a write, in addition to five copies of the actor's ID."""
+_READERS: Final = 2
+
+
+class _Request:
+    """A queued load or commit. ``outcome`` is its result or its error, once ``done`` is set."""
+
+    __slots__ = ("argument", "deadline", "done", "outcome")
+
+    def __init__(self, argument: Any, deadline: float) -> None:
+        self.argument = argument
+        self.deadline = deadline
+        self.done = anyio.Event()
+        self.outcome: Any = None
+
+    def finish(self, outcome: object) -> None:
+        self.outcome = outcome
+        self.done.set()
+
+
+class _Queue:
+    """Requests that wait for a batch. Each has a waiting caller, so the limits on actors bound their number."""
+
+    def __init__(self, failure: type[StorageError]) -> None:
+        self.requests: deque[_Request] = deque()
+        self.changed = Signal()
+        self.failure = failure
+        """The error of a request that was not sent."""
+
+    def fail(self, reason: str, until: float = float("inf")) -> None:
+        """Fail the requests whose deadline is not after ``until``."""
+        while self.requests and self.requests[0].deadline <= until:
+            self.requests.popleft().finish(self.failure(reason))
+
+
+class BatchedStore(Openable):
+    """A :class:`~orbit_net._cluster.state.store.StateStore` on a database, which it first contacts on first use.
+
+    A request never waits for others to arrive: a batch is what was queued while the earlier ones ran. A request that is
+    still queued after ``timeout`` seconds fails without being sent.
+    """
+
+    def __init__(self, backend: Backend, timeout: float) -> None:
+        self.backend = backend
+        self._timeout = timeout
+        self._loads = _Queue(StorageError)
+        self._commits = _Queue(CommitFailed)
+        self._tasks = TaskOwner("a state store")
+        self._prepared = False
+        self._clock: Callable[[], float] = anyio.current_time
+
+    async def open(self) -> Self:
+        """Start the tasks that send batches."""
+        await self._tasks.open()
+        self._clock = current_backend().clock
+        for _ in range(_READERS):
+            self._tasks.start_soon(self._serve, self._loads, self._read)
+        for _ in range(self.backend.writers):
+            self._tasks.start_soon(self._serve, self._commits, self._write)
+        return self
+
+    async def aclose(self) -> None:
+        """Fail the pending requests and close the connections."""
+        for queue in (self._loads, self._commits):
+            queue.fail(f"{self.backend.name} was closed")
+        await close_in_turn(self._tasks.close, self.backend.aclose)
+
+    async def prepare(self) -> None:
+        """Create the stored layout or check its format, unless that was done. Raises :class:`StorageError`."""
+        if not self._tasks.running:
+            raise StorageError(f"{self.backend.name} is not open")
+        if not self._prepared:
+            await self.backend.prepare()
+            self._prepared = True
+
+    async def load(self, actor: str) -> Record | None:
+        """Return an actor's record, or None."""
+        record: Record | None = await self._submit(self._loads, actor)
+        return record
+
+    async def commit(self, writes: Commit) -> Sequence[int]:
+        """Apply all writes or none, and return the versions."""
+        if len(writes) > MAX_WRITES or sum(len(write.data or b"") for write in writes) > MAX_COMMIT_BYTES:
+            raise CommitFailed(f"a commit may have at most {MAX_WRITES} actors and {MAX_COMMIT_BYTES} bytes")
+        versions: Sequence[int] = await self._submit(self._commits, writes)
+        return versions
+
+    async def due(self, until: int, *, after: Due | None = None, limit: int) -> Sequence[Due]:
+        """Return the next entries of the reminder index."""
+        await self.prepare()
+        return await self.backend.due(until, after, limit)
+
+    async def scan(self, *, after: str = "", limit: int) -> Sequence[Record]:
+        """Return the next records in the order of their IDs."""
+        await self.prepare()
+        return await self.backend.scan(after, min(limit, PAGE))
+
+    async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
+        """Yield all records as they are at one moment, in pages."""
+        await self.prepare()
+        async with aclosing(self.backend.snapshot()) as pages:
+            async for page in pages:
+                yield page
+
+    async def _submit(self, queue: _Queue, argument: object) -> Any:
+        if not self._tasks.running:
+            raise queue.failure(f"{self.backend.name} is not open")
+        request = _Request(argument, self._clock() + self._timeout)
+        queue.requests.append(request)
+        queue.changed.set()
+        await request.done.wait()
+        if isinstance(request.outcome, StorageError):
+            # A new exception for each caller: those of a batch share one.
+            raise type(request.outcome)(str(request.outcome))
+        return request.outcome
+
+    async def _serve(self, queue: _Queue, send: Callable[[deque[_Request]], Awaitable[None]]) -> None:
+        while True:
+            while not queue.requests:
+                await queue.changed.wait()
+            try:
+                await self.prepare()
+            except StorageError as error:
+                queue.fail(str(error))
+            queue.fail(f"timed out waiting for earlier requests to {self.backend.name}", self._clock())
+            if queue.requests:
+                await send(queue.requests)
+
+    async def _read(self, queued: deque[_Request]) -> None:
+        batch = [queued.popleft() for _ in range(min(len(queued), PAGE))]
+        outcomes: Sequence[object] = [StorageError(f"{self.backend.name} was closed")] * len(batch)
+        try:
+            found = await self.backend.read([request.argument for request in batch])
+            outcomes = [found.get(request.argument) for request in batch]
+        except StorageError as error:
+            outcomes = [error] * len(batch)
+        finally:
+            for request, outcome in zip(batch, outcomes, strict=True):
+                request.finish(outcome)
+
+    async def _write(self, queued: deque[_Request]) -> None:
+        batch = _take_commits(queued)
+        outcomes: Sequence[object] = [CommitUnknown(f"{self.backend.name} was closed during the commit")] * len(batch)
+        try:
+            outcomes = await self.backend.write([request.argument for request in batch])
+        except StorageError as error:
+            outcomes = [error if isinstance(error, CommitFailed) else CommitUnknown(str(error))] * len(batch)
+        finally:
+            for request, outcome in zip(batch, outcomes, strict=True):
+                request.finish(outcome)
+
+    def __repr__(self) -> str:
+        return f"<BatchedStore on {self.backend.name}>"
+
+
+def _take_commits(queued: deque[_Request]) -> list[_Request]:
+    """Remove the first commits that fit one batch and have no actor in common."""
+    batch: list[_Request] = []
+    actors: set[str] = set()
+    size = largest = 0
+    while queued:
+        writes: Commit = queued[0].argument
+        count = len(actors) + len(writes)
+        largest = max(largest, len(writes))
+        for write in writes:
+            actors.add(write.actor)
+            size += len(write.data or b"") + 5 * len(write.actor) + _OVERHEAD
+        is_full = count > _MAX_BATCH_WRITES or size > MAX_COMMIT_BYTES or len(batch) + 1 + 3 * largest > _OPERATIONS
+        if batch and (is_full or len(actors) < count):
+            break
+        batch.append(queued.popleft())
+    return batch

@@ -1,0 +1,257 @@
+"""The state store in etcd, or in the key space, which has the same API.
+
+<prefix>/<namespace>:state/format                the format, in decimal
+<prefix>/<namespace>:state/written               empty: each batch puts it, since etcd's quota ignores nested puts
+<prefix>/<namespace>:state/actors/<ID>           {"fence":"<19 digits>","due":<number or null>,"record":<data>}
+<prefix>/<namespace>:state/due/<19 digits>/<ID>  empty: the reminder index
+
+The keys are beside those of the actor directory and not among them, because every node watches those. A record's
+version is its ``mod_revision``. The fencing token starts the value and has a fixed width, so that etcd can compare it.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+import anyio
+
+from orbit_net._cluster.directory.etcd.client import end_of, revision_of
+from orbit_net._cluster.state.backend import FORMAT, PAGE, check_format, rejection
+from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record
+from orbit_net.errors import ConnectError, OrbitError, RpcError, StorageError
+from orbit_net.proto.etcdserverpb import (
+    Compare,
+    CompareCompareResult,
+    CompareCompareTarget,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+from orbit_net.proto.etcdserverpb.services import KvStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+
+    from orbit_net._cluster.directory.etcd.client import EtcdClient
+    from orbit_net._cluster.state.backend import Commit, Outcome
+    from orbit_net._cluster.state.store import Write
+    from orbit_net.client import CallOptions, Channel
+    from orbit_net.proto.etcdserverpb import RangeResponse, TxnResponse
+    from orbit_net.proto.mvccpb import KeyValue
+
+ANY_RECORD: Final = re.compile(rb"/[^/:]+:state/actors/")
+"""Part of the key of a record, with any prefix and namespace."""
+_FENCE: Final = b'{"fence":"%019d"'
+_VALUE: Final = re.compile(rb'\{"fence":"(\d{19})","due":(null|\d{1,19}),"record":(.*)\}', re.DOTALL)
+_ENTRY: Final = re.compile(rb"(\d{19})/([!-~]+)")
+_REJECTED: Final = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.UNAUTHENTICATED, Status.UNIMPLEMENTED)
+_NOT_PROPOSED: Final = re.compile("etcdserver: (no leader|leader changed|too many requests|the member is not started)")
+_NO_SPACE: Final = "database space exceeded"
+_LISTED: Final = 20_000
+"""Keys per response. Of the greatest length, they still fit 64 MiB."""
+
+
+class StateKeys:
+    """The keys and values of one namespace. No I/O."""
+
+    def __init__(self, prefix: str, namespace: str) -> None:
+        self.root = f"{prefix}/{quote(namespace, safe='')}:state/".encode()
+        self.format = self.root + b"format"
+        self.written = self.root + b"written"
+        self.actors = self.root + b"actors/"
+        self.index = self.root + b"due/"
+
+    def entry(self, due: int, actor: str) -> bytes:
+        """Return a key of the reminder index."""
+        return b"%s%019d/%s" % (self.index, due, actor.encode())
+
+    def record(self, pair: KeyValue) -> Record:
+        """Decode a record. A value of another form becomes data that its actor cannot read, and fails no other."""
+        actor = pair.key[len(self.actors) :].decode(errors="replace")
+        found = _VALUE.fullmatch(pair.value)
+        if found is None:
+            return Record(actor, pair.mod_revision, 0, b"invalid value: " + pair.value)
+        return Record(actor, pair.mod_revision, int(found[1]), found[3], None if found[2] == b"null" else int(found[2]))
+
+    def mark(self) -> TxnRequest:
+        """Build the transaction that records the format, unless one is recorded."""
+        return TxnRequest(
+            compare=[_has_version(self.format, 0)],
+            success=[RequestOp(request_put=PutRequest(key=self.format, value=b"%d" % FORMAT))],
+        )
+
+    def transaction(self, commit: Commit) -> TxnRequest:
+        """Build the transaction of one commit."""
+        compare, success = list[Compare](), list[RequestOp]()
+        for write in commit:
+            key = self.actors + write.actor.encode()
+            compare.append(_has_version(key, write.version))
+            if write.version:
+                above = _FENCE % (write.fence + 1)
+                compare.append(
+                    Compare(result=CompareCompareResult.LESS, target=CompareCompareTarget.VALUE, key=key, value=above)
+                )
+            if write.data is not None:
+                success += self._operations(key, write)
+        return TxnRequest(compare=compare, success=success)
+
+    def _operations(self, key: bytes, write: Write) -> Iterator[RequestOp]:
+        due = b"null" if write.due is None else b"%d" % write.due
+        value = b'%s,"due":%s,"record":%s}' % (_FENCE % write.fence, due, write.data)
+        yield RequestOp(request_put=PutRequest(key=key, value=value))
+        if write.previous_due not in (None, write.due):
+            yield RequestOp(request_delete_range=DeleteRangeRequest(key=self.entry(write.previous_due, write.actor)))
+        if write.due not in (None, write.previous_due):
+            yield RequestOp(request_put=PutRequest(key=self.entry(write.due, write.actor)))
+
+
+def _has_version(key: bytes, version: int) -> Compare:
+    return Compare(result=CompareCompareResult.EQUAL, target=CompareCompareTarget.MOD, key=key, mod_revision=version)
+
+
+def _was_not_applied(error: OrbitError) -> bool:
+    """Return whether a write that failed with ``error`` certainly never reached the Raft log, or had no effect."""
+    if isinstance(error, ConnectError) or isinstance(error.__cause__, ConnectError):
+        return True
+    return isinstance(error, RpcError) and (error.status in _REJECTED or bool(_NOT_PROPOSED.match(error.message or "")))
+
+
+class EtcdBackend:
+    """A :class:`~orbit_net._cluster.state.backend.Backend` that sends each batch as one nested transaction.
+
+    ``new_client`` is awaited on first use, and returns a client that is not open yet.
+    """
+
+    writers = 2
+
+    def __init__(self, name: str, keys: StateKeys, new_client: Callable[[], Awaitable[EtcdClient]]) -> None:
+        self.name = name
+        self._keys = keys
+        self._new_client = new_client
+        self._opening = anyio.Lock()
+        self._opened: EtcdClient | None = None
+
+    @property
+    def _client(self) -> EtcdClient:
+        assert self._opened is not None
+        return self._opened
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
+        try:
+            yield
+        except OrbitError as error:
+            raise StorageError(f"cannot read from {self.name}: {error}") from error
+
+    async def prepare(self) -> None:
+        """Record the format, or check it."""
+        with self._translated():
+            async with self._opening:
+                self._opened = self._opened or await (await self._new_client()).open()
+            # Read first: a store that is full rejects any transaction with a put.
+            pairs = (await self._client.range(self._keys.format)).kvs
+            if not pairs:
+                await self._client.transact(self._keys.mark())
+                pairs = (await self._client.range(self._keys.format)).kvs
+        check_format(self.name, pairs[0].value.decode(errors="replace") if pairs else None)
+
+    async def aclose(self) -> None:
+        """Close the connections."""
+        if self._opened is not None:
+            await self._opened.aclose()
+
+    async def read(self, actors: Sequence[str]) -> Mapping[str, Record]:
+        """Return the records that exist."""
+        return {one.actor: one for one in await self._get(self._keys.actors + actor.encode() for actor in actors)}
+
+    async def _get(self, keys: Iterable[bytes], revision: int = 0) -> list[Record]:
+        ranges = [RequestOp(request_range=RangeRequest(key=key, revision=revision)) for key in keys]
+        with self._translated():
+            answer = await self._client.transact(TxnRequest(success=ranges))
+        pairs = (pair for one in answer.responses if one.response_range for pair in one.response_range.kvs)
+        return [self._keys.record(pair) for pair in pairs]
+
+    async def write(self, commits: Sequence[Commit]) -> Sequence[Outcome]:
+        """Apply the commits. A lost request is resent: its conditions keep it from being applied twice."""
+        request = TxnRequest(success=[RequestOp(request_txn=self._keys.transaction(commit)) for commit in commits])
+        if any(write.data is not None for commit in commits for write in commit):
+            request.success.append(RequestOp(request_put=PutRequest(key=self._keys.written)))
+        in_doubt = 0
+
+        async def send(channel: Channel, options: CallOptions) -> TxnResponse:
+            nonlocal in_doubt
+            try:
+                return await KvStub(channel).txn(request, **options)
+            except OrbitError as error:
+                in_doubt += not _was_not_applied(error)
+                raise
+
+        try:
+            answer = await self._client.ask(send)
+        except OrbitError as error:
+            text = f"cannot write to {self.name}: {error}"
+            # etcd applies the request that fills it, and still reports this error.
+            if in_doubt == 1 and isinstance(error, RpcError) and _NO_SPACE in text:
+                return [CommitUnknown(text) if one else CommitFailed(text) for one in await self._changes(commits)]
+            raise (CommitUnknown if in_doubt else CommitFailed)(text) from error
+        revision, outcomes, rejected = revision_of(answer), list["Outcome"](), []
+        for commit, response in zip(commits, answer.responses[: len(commits)], strict=True):
+            if response.response_txn is not None and response.response_txn.succeeded:
+                outcomes.append([write.version if write.data is None else revision for write in commit])
+            else:
+                rejected.append(len(outcomes))
+                outcomes.append(CommitUnknown(f"the response of {self.name} to a commit was lost"))
+        if rejected and not in_doubt:
+            for index, change in zip(rejected, await self._changes([commits[one] for one in rejected]), strict=True):
+                outcomes[index] = change or Conflict(f"{commits[index][0].actor} was changed concurrently")
+        return outcomes
+
+    async def _changes(self, commits: Sequence[Commit]) -> list[CommitFailed | None]:
+        """Return, for each commit, why its conditions do not hold now. Unread records count as changed."""
+        actors = [write.actor for commit in commits for write in commit]
+        stored: dict[str, tuple[int, int]] = {}
+        with suppress(StorageError):
+            for start in range(0, len(actors), PAGE):
+                found = await self.read(actors[start : start + PAGE])
+                stored |= {actor: (record.version, record.fence) for actor, record in found.items()}
+            return [rejection(commit, stored) for commit in commits]
+        return [Conflict(f"{commit[0].actor} was changed concurrently") for commit in commits]
+
+    async def _range(self, request: RangeRequest) -> RangeResponse:
+        with self._translated():
+            return await self._client.ask(lambda channel, options: KvStub(channel).range(request, **options))
+
+    async def due(self, until: int, after: Due | None, limit: int) -> Sequence[Due]:
+        """Read the reminder index."""
+        keys = self._keys
+        start = keys.index if after is None else keys.entry(*after) + b"\0"
+        entries = []
+        for pair in (await self._range(RangeRequest(key=start, range_end=keys.entry(until + 1, ""), limit=limit))).kvs:
+            found = _ENTRY.fullmatch(pair.key, len(keys.index))
+            if found is None:
+                raise StorageError(f"{self.name} has the invalid key {pair.key!r} in its reminder index: delete it")
+            entries.append(Due(int(found[1]), found[2].decode()))
+        return entries
+
+    async def scan(self, after: str, limit: int) -> Sequence[Record]:
+        """Return the next records in the order of their IDs."""
+        start = self._keys.actors + after.encode() + b"\0"
+        answer = await self._range(RangeRequest(key=start, range_end=end_of(self._keys.actors), limit=limit))
+        return [self._keys.record(pair) for pair in answer.kvs]
+
+    async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
+        """Yield all records at one revision. It fails if that revision is compacted meanwhile."""
+        # The keys are listed in large pages, because a range at a revision takes time for all its keys, not its limit.
+        request = RangeRequest(
+            key=self._keys.actors, range_end=end_of(self._keys.actors), limit=_LISTED, keys_only=True
+        )
+        while (listed := await self._range(request)).kvs:
+            request.key, request.revision = listed.kvs[-1].key + b"\0", request.revision or revision_of(listed)
+            for start in range(0, len(listed.kvs), PAGE):
+                yield await self._get((pair.key for pair in listed.kvs[start : start + PAGE]), request.revision)

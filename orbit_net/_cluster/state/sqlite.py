@@ -1,0 +1,148 @@
+"""The state store of a single node: the SQLite database ``state.db`` in its data folder.
+
+The header's ``application_id`` identifies the file, and its ``user_version`` is the format.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from threading import Lock
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._cluster.state.backend import FORMAT, Unusable, check_format
+from orbit_net._cluster.state.sql import SqlBackend
+from orbit_net._cluster.state.store import CommitFailed, Due, Record
+from orbit_net._cluster.wal import LocalFiles
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from orbit_net._cluster.state.store import Write
+
+_APPLICATION: Final = int.from_bytes(b"Orbs")
+_SCHEMA: Final = f"""
+    BEGIN;
+    PRAGMA application_id = {_APPLICATION};
+    PRAGMA user_version = {FORMAT};
+    CREATE TABLE actors (
+        actor TEXT NOT NULL PRIMARY KEY,
+        version INTEGER NOT NULL,
+        fence INTEGER NOT NULL,
+        data TEXT NOT NULL,
+        due INTEGER
+    );
+    CREATE INDEX actors_due ON actors (due, actor) WHERE due IS NOT NULL;
+    COMMIT;
+    PRAGMA journal_mode = WAL;
+"""
+_SELECT: Final = "SELECT actor, version, fence, CAST(data AS BLOB), due FROM actors"
+_PERMANENT: Final = ("SQLITE_NOTADB", "SQLITE_CORRUPT", "SQLITE_CANTOPEN", "SQLITE_READONLY")
+_creating: Final = Lock()
+
+
+def sqlite_backend(path: Path, timeout: float) -> SqlBackend:
+    """Return the backend for a database file, which is created on first use."""
+    return SqlBackend(str(path), partial(_Session, path, timeout), connections=3, writers=1, timeout=timeout)
+
+
+def _create(path: Path) -> None:
+    """Create the database under another name first, so that an empty or partial file is always damage."""
+    if os.path.lexists(path):
+        return
+    if path.with_name(f"{path.name}-wal").exists():
+        raise Unusable(f"{path} is missing, but its write-ahead log exists: put the file back, or restore a backup")
+    new = path.with_name(f"{path.name}.new")
+    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    new.unlink(missing_ok=True)
+    new.touch(0o600)
+    with closing(sqlite3.connect(new, isolation_level=None)) as connection:
+        connection.executescript(_SCHEMA)
+    new.replace(path)
+    LocalFiles().sync_directory(path.parent)
+
+
+class _Session:
+    """A :class:`~orbit_net._cluster.state.sql.Session`.
+
+    A write takes the same few steps for any number of records: the thread has to regain the GIL after each step.
+    """
+
+    def __init__(self, path: Path, timeout: float) -> None:
+        self._path = path
+        with self._translated():
+            with _creating:
+                _create(path)
+            uri = f"{path.absolute().as_uri()}?mode=rw"
+            self._connection = sqlite3.connect(
+                uri, uri=True, timeout=timeout, isolation_level=None, check_same_thread=False, cached_statements=512
+            )
+            try:
+                self._connection.executescript("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")
+            except sqlite3.Error:
+                self.close()
+                raise
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
+        try:
+            yield
+        except (sqlite3.Error, OSError) as error:
+            code = getattr(error, "sqlite_errorname", "")
+            kind = CommitFailed if code == "SQLITE_FULL" else Unusable if code.startswith(_PERMANENT) else StorageError
+            raise kind(f"{self._path}: {error}") from None
+
+    def _run(self, statement: str, parameters: Sequence[object] = ()) -> list[Any]:
+        with self._translated():
+            return self._connection.execute(statement, parameters).fetchall()
+
+    def prepare(self) -> None:
+        if self._run("PRAGMA application_id") != [(_APPLICATION,)]:
+            raise Unusable(f"{self._path} is empty or is not a state store: put the file back, or restore a backup")
+        check_format(str(self._path), self._run("PRAGMA user_version")[0][0])
+
+    def read(self, actors: Sequence[str]) -> Sequence[Record]:
+        return [Record(*row) for row in self._run(f"{_SELECT} WHERE actor IN ({_marks('?', actors)})", actors)]
+
+    def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int]]:
+        self._run("BEGIN IMMEDIATE")
+        [(text,)] = self._run(
+            "SELECT group_concat(actor || ' ' || version || ' ' || fence, char(10)) FROM actors "
+            f"WHERE actor IN ({_marks('?', writes)})",
+            [write.actor for write in writes],
+        )
+        rows = map(str.split, (text or "").splitlines())
+        return {actor: (int(version), int(fence)) for actor, version, fence in rows}
+
+    def put(self, writes: Sequence[Write]) -> None:
+        self._run(
+            f"INSERT INTO actors VALUES {_marks('(?, ?, ?, CAST(? AS TEXT), ?)', writes)} ON CONFLICT (actor) "
+            "DO UPDATE SET version = excluded.version, fence = excluded.fence, "
+            "data = excluded.data, due = excluded.due",
+            [value for one in writes for value in (one.actor, one.version + 1, one.fence, one.data, one.due)],
+        )
+
+    def commit(self) -> None:
+        self._run("COMMIT")
+
+    def due(self, until: int, after: Due, limit: int) -> Sequence[Due]:
+        statement = "SELECT due, actor FROM actors WHERE due <= ? AND (due, actor) > (?, ?) ORDER BY due, actor LIMIT ?"
+        return [Due(*row) for row in self._run(statement, (until, *after, limit))]
+
+    def scan(self, after: str, limit: int) -> Sequence[Record]:
+        return [Record(*row) for row in self._run(f"{_SELECT} WHERE actor > ? ORDER BY actor LIMIT ?", (after, limit))]
+
+    def freeze(self) -> None:
+        self._run("BEGIN")
+
+    def close(self) -> None:
+        with suppress(sqlite3.Error):
+            self._connection.close()
+
+
+def _marks(mark: str, items: Sequence[object]) -> str:
+    return ", ".join([mark] * len(items))

@@ -1,0 +1,48 @@
+"""``orbit-net state``: copy the state and reminders of durable actors between stores."""
+
+import json as json_format
+from pathlib import Path
+from typing import Annotated
+
+import anyio
+import typer
+
+from orbit_net._base.log.escape import printable
+from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
+from orbit_net._cluster.state.copying import copy as copy_records
+from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.parameters import Json
+from orbit_net.node import NodeConfig
+
+app = typer.Typer(no_args_is_help=True, help="Copy the state of durable actors from one store to another.")
+
+
+@app.command()
+def copy(
+    source: Annotated[Path, typer.Argument(metavar="FROM", help="The configuration of a node with the old store.")],
+    target: Annotated[Path, typer.Argument(metavar="TO", help="The configuration of a node with the new store.")],
+    *,
+    json: Json = False,
+) -> None:
+    """Copy the state and reminders of all durable actors to an empty store, and verify them.
+
+    Stop the application first. The key space needs its nodes: run them without MODULE:OBJECT. The old store is not
+    changed, and an interrupted copy can be repeated. The environment applies to both configurations.
+
+    Example::
+
+        orbit-net state copy a.toml a-postgres.toml
+    """
+    old, new = NodeConfig.load(source), NodeConfig.load(target)
+    if store_kind(old) is StoreKind.SQLITE and sqlite_file(old) is None:
+        raise Failure(f"there is nothing to copy: {old.folder} holds no state store")
+    count, names = anyio.run(_copy, old, new)
+    if json:
+        print(json_format.dumps({"actors": count, "from": names[0], "to": names[1]}))
+    else:
+        print(printable(f"Copied {count} actors from {names[0]} to {names[1]}"))
+
+
+async def _copy(old: NodeConfig, new: NodeConfig) -> tuple[int, tuple[str, str]]:
+    async with new_store(old) as source, new_store(new) as target:
+        return await copy_records(source, target), (source.backend.name, target.backend.name)

@@ -1,0 +1,121 @@
+"""Each state store on its real database, and a TCP relay that breaks the connection at a chosen request."""
+
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import count
+
+import anyio
+import pytest
+
+from orbit_net._cluster.node.state import new_store
+from orbit_net._cluster.state.batching import BatchedStore
+from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
+from orbit_net.directory import EtcdClient
+from orbit_net.errors import OrbitError
+from orbit_net.node import NodeConfig
+from support.etcd_server import BINARY, Etcd, free_ports, needs_etcd
+from support.postgres_server import postgres
+
+_namespaces = count()
+
+
+@pytest.fixture(scope="session")
+def postgres_server(site):
+    """One server for all tests; each uses a namespace or a database of its own."""
+    with postgres(site.server) as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def etcd_member(tmp_path_factory):
+    """One etcd for all tests; each uses a namespace of its own."""
+    if BINARY is None:
+        pytest.skip(needs_etcd.kwargs["reason"])
+    client, peer = free_ports(2)
+    server = Etcd(tmp_path_factory.mktemp("etcd"), "m", client, {"m": peer})
+    server.start()
+    try:
+        anyio.run(server.ready)
+        yield server
+    finally:
+        server.kill()
+
+
+def new_namespace():
+    return f"test{next(_namespaces)}"
+
+
+def store_of(namespace="default", *, data=None, **sections):
+    """Return the store that a node with this configuration has."""
+    node = {"name": "a", "namespace": namespace} | ({} if data is None else {"data": data})
+    return new_store(NodeConfig.load(environment={}, node=node, **sections))
+
+
+def keyspace_store(cluster, *names):
+    """Return a store on the members of a :func:`support.keyspace_cluster.keyspace_cluster`."""
+
+    async def new_client():
+        return EtcdClient([f"{name}:1" for name in names], connector=cluster.network.connect)
+
+    return BatchedStore(EtcdBackend("the key space", StateKeys("/orbit", "default"), new_client), 10.0)
+
+
+class Relay:
+    """Forwards connections to ``target``, a port on loopback."""
+
+    def __init__(self, target):
+        self.target = target
+        self.port = 0
+        self._fault = None
+
+    def at(self, marker, fault):
+        """Break the next request that contains ``marker``: "drop" it, "drop response" to it, or "stall" it."""
+        self._fault = marker, fault
+
+    async def serve(self, client):
+        async def copy(source, sink, is_request):
+            with suppress(anyio.BrokenResourceError, anyio.ClosedResourceError):
+                async for data in source:
+                    if is_request and self._fault and self._fault[0] in data:
+                        faults.append(self._fault[1])
+                        self._fault = None
+                    if "stall" in faults:
+                        continue
+                    # HTTP/2's control frames may come before the response, and are short.
+                    if "drop" in faults or (faults and not is_request and (len(data) > 40 or data[0] != 0)):
+                        break
+                    await sink.send(data)
+            tasks.cancel_scope.cancel()
+
+        faults = []
+        async with client, await anyio.connect_tcp("127.0.0.1", self.target) as server:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(partial(copy, client, server, is_request=True))
+                tasks.start_soon(partial(copy, server, client, is_request=False))
+
+
+@asynccontextmanager
+async def relay(target):
+    """Run a :class:`Relay`."""
+    made = Relay(target)
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener, anyio.create_task_group() as tasks:
+        made.port = listener.extra(anyio.abc.SocketAttribute.local_port)
+        tasks.start_soon(listener.serve, made.serve)
+        yield made
+        tasks.cancel_scope.cancel()
+
+
+async def outcomes(*commits):
+    """Run ``(store, writes)`` pairs concurrently, and return the versions or the type of the error of each."""
+    found = [None] * len(commits)
+
+    async def run(index, store, writes):
+        try:
+            found[index] = list(await store.commit(writes))
+        except OrbitError as error:
+            found[index] = type(error)
+
+    async with anyio.create_task_group() as tasks:
+        for index, commit in enumerate(commits):
+            tasks.start_soon(run, index, *commit)
+    return found
