@@ -86,7 +86,7 @@ def new_server(place: str, web: WebSettings | None = None) -> AbstractAsyncConte
 @asynccontextmanager
 async def _server_within(lifespan: AbstractAsyncContextManager[Any], web: WebSettings | None) -> AsyncIterator[Server]:
     async with lifespan as found:
-        if isinstance(found, Server):
+        if hasattr(found, "serve") and not hasattr(found, "__mapping__"):
             yield _own_server(found, web)
         else:
             async with _server_of(yielded(found), web) as server:

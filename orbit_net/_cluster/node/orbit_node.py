@@ -222,8 +222,8 @@ class OrbitNode(Openable):
             await self.raft.start(new_transport(self.config))
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         await self._parts.homes.open(self.transactions)
-        await self._open_store()
         await self.server.open()
+        await self._open_store()
         await self.actors.open()
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)

@@ -410,7 +410,7 @@ async def test_restore_refuses_a_damaged_file_and_a_used_folder(tmp_path, capsys
         for content, reason in [
             (data[:-1], "checksum"),
             (data.replace(b"105", b"106", 1), "checksum"),
-            (data.replace(b"backup 1", b"backup 2"), "newer format"),
+            (data.replace(b"backup 1", b"backup 3"), "newer format"),
             (b"", "not recognised"),
         ]:
             (tmp_path / "bad").write_bytes(content)
