@@ -1,6 +1,7 @@
 """Virtual actors: hosting, routing and invocation. The same names as :mod:`orbit_net.messaging`."""
 
 from orbit_net.messaging import (
+    Actor,
     ActorNode,
     ActorProxy,
     ActorRef,
@@ -13,9 +14,12 @@ from orbit_net.messaging import (
     OrbitConnectionService,
     current_invocation,
     idempotent,
+    reentrant,
+    transactional,
 )
 
 __all__ = [
+    "Actor",
     "ActorNode",
     "ActorProxy",
     "ActorRef",
@@ -28,4 +32,6 @@ __all__ = [
     "OrbitConnectionService",
     "current_invocation",
     "idempotent",
+    "reentrant",
+    "transactional",
 ]

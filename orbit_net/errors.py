@@ -28,6 +28,8 @@
     │  │  └─ MessageTypeError         not a message of the method's type; also a TypeError
     │  └─ DecodeError
     ├─ StorageError
+    │  ├─ SaveFailed         retryable an actor's turn was not saved, and changed nothing
+    │  ├─ SaveInDoubt                  an actor's turn may or may not have been saved
     │  └─ StorageDamaged               alias StorageCorrupted; stored data is corrupt or missing
     ├─ RaftError
     │  ├─ NotLeader
@@ -89,6 +91,8 @@ __all__ = [
     "Refused",
     "RemoteProtocolError",
     "RpcError",
+    "SaveFailed",
+    "SaveInDoubt",
     "StorageCorrupted",
     "StorageDamaged",
     "StorageError",
@@ -356,6 +360,16 @@ class StorageDamaged(StorageError):
     Files were modified, removed or replaced by older ones; a crash does not cause this. The message gives the location
     and the remedy.
     """
+
+
+class SaveFailed(StorageError):
+    """The state store did not save an actor's turn or transaction. None of its changes take effect."""
+
+    retryable = True
+
+
+class SaveInDoubt(StorageError):
+    """An actor's turn or transaction may have been saved, as a whole. Repeat it only with the same idempotency key."""
 
 
 class RaftError(OrbitError):

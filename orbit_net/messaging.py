@@ -3,15 +3,17 @@
 from importlib import import_module
 
 from orbit_net._cluster.actors.actor_server import ActorServer
-from orbit_net._cluster.actors.actor_type import idempotent
+from orbit_net._cluster.actors.actor_type import idempotent, reentrant
 from orbit_net._cluster.actors.connection_service import Invoke, OrbitConnectionService
 from orbit_net._cluster.actors.current_invocation import CurrentInvocation, current_invocation
+from orbit_net._cluster.actors.durable.actor import Actor, transactional
 from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
 
 __all__ = [
+    "Actor",
     "ActorNode",
     "ActorProxy",
     "ActorRef",
@@ -24,6 +26,8 @@ __all__ = [
     "OrbitConnectionService",
     "current_invocation",
     "idempotent",
+    "reentrant",
+    "transactional",
 ]
 
 __path__: list[str] = []  # so that Python looks for moved submodules

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
         InvocationRerouted,
         InvocationRetried,
         InvocationStarted,
+        ReminderFired,
+        SaveEnded,
     )
     from orbit_net._base.observe.calls import (
         AttemptEnded,
@@ -79,6 +81,8 @@ else:
                 "InvocationRerouted",
                 "InvocationRetried",
                 "InvocationStarted",
+                "ReminderFired",
+                "SaveEnded",
             ],
             "orbit_net._base.observe.calls": [
                 "AttemptEnded",
@@ -176,7 +180,9 @@ __all__ = [
     "ProposalStarted",
     "RaftCommitted",
     "RaftRoleChanged",
+    "ReminderFired",
     "RetryScheduled",
+    "SaveEnded",
     "SearchEnded",
     "SearchStarted",
     "ServerLoad",

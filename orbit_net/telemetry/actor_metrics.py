@@ -13,6 +13,8 @@ from orbit_net.observe import (
     InvocationRetried,
     NodeChanged,
     OwnerChanged,
+    ReminderFired,
+    SaveEnded,
 )
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
@@ -35,11 +37,30 @@ _RETRIES: Final = counter("orbit.invocation.retries", "{question}", _TYPE, "Invo
 _REROUTES: Final = counter("orbit.invocation.reroutes", "{invocation}", _TYPE, "Invocations forwarded to another node")
 _MOVES: Final = counter("orbit.directory.corrections", "{actor}", _TYPE, "Corrections of an actor's cached owner")
 _NODE: Final = gauge("orbit.directory.node_active", "{node}", ("orbit.node",), "1 for a node that is active, else 0")
+_SAVES: Final = histogram(
+    *("orbit.state.save.duration", "s", ("orbit.actor", "orbit.outcome")),
+    "Latency of durable actors' commits to the state store",
+)
+_REMINDERS: Final = histogram(
+    *("orbit.reminder.delay", "s", ("orbit.actor", "orbit.method", "orbit.outcome")),
+    "Time from when a reminder was due until it fired",
+)
 
-INSTRUMENTS: Final = (_ACTIVE, _ACTIVATIONS, _INVOCATION, _REFUSALS, _RETRIES, _REROUTES, _MOVES, _NODE)
+INSTRUMENTS: Final = (
+    _ACTIVE,
+    _ACTIVATIONS,
+    _INVOCATION,
+    _REFUSALS,
+    _RETRIES,
+    _REROUTES,
+    _MOVES,
+    _NODE,
+    _SAVES,
+    _REMINDERS,
+)
 KINDS: Final = (
     *(ActorActivated, ActorDeactivated, InvocationEnded, InvocationRefused, InvocationRerouted, InvocationRetried),
-    *(NodeChanged, OwnerChanged),
+    *(NodeChanged, OwnerChanged, ReminderFired, SaveEnded),
 )
 
 
@@ -49,6 +70,10 @@ def count_actor(event: Occurrence, tallies: Tallies) -> None:
         case InvocationEnded():
             labels = event.side, event.reference.addressable_type, event.method, event.outcome
             tallies.record(_INVOCATION, *labels, value=event.seconds)
+        case SaveEnded():
+            tallies.record(_SAVES, event.reference.addressable_type, event.outcome, value=event.seconds)
+        case ReminderFired():
+            tallies.record(_REMINDERS, event.reference.addressable_type, event.method, event.outcome, value=event.late)
         case ActorActivated():
             tallies.add(_ACTIVATIONS, event.reference.addressable_type)
             tallies.add(_ACTIVE, event.reference.addressable_type)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 from opentelemetry.context import attach, detach, get_current
@@ -12,6 +13,8 @@ from orbit_net.observe import (
     InvocationRerouted,
     InvocationRetried,
     InvocationStarted,
+    ReminderFired,
+    SaveEnded,
     SearchEnded,
     SearchStarted,
     observe,
@@ -50,6 +53,8 @@ class InvocationTraces:
             observe(self._ended, InvocationEnded),
             observe(self._search_started, SearchStarted),
             observe(self._search_ended, SearchEnded),
+            observe(self._saved, SaveEnded),
+            observe(self._reminded, ReminderFired),
         ]
 
     def close(self) -> None:
@@ -95,6 +100,26 @@ class InvocationTraces:
             if event.outcome == "value":
                 span.set_status(StatusCode.OK)
             else:
+                span.set_status(StatusCode.ERROR, event.outcome)
+            span.end()
+
+    # --- durable actors ----------------------------------------------------------------------------
+
+    def _saved(self, event: SaveEnded) -> None:
+        self._record(f"Save.{event.reference.addressable_type}", event, {"orbit.actors": event.actors})
+
+    def _reminded(self, event: ReminderFired) -> None:
+        name = f"Remind.{event.reference.addressable_type}.{event.method}"
+        self._record(name, event, {"orbit.reminder": event.name})
+
+    def _record(self, name: str, event: SaveEnded | ReminderFired, attributes: dict[str, str | int]) -> None:
+        """Record a finished step of the current turn."""
+        parent = get_current()
+        if not declined(parent):
+            attributes |= {"orbit.actor.key": str(event.reference.key), "orbit.outcome": event.outcome}
+            started = time.time_ns() - int(event.seconds * 1e9)
+            span = self._tracer.start_span(name, parent, attributes=attributes, start_time=started)
+            if event.outcome not in ("saved", "value"):
                 span.set_status(StatusCode.ERROR, event.outcome)
             span.end()
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     Opener = Callable[[Openable], Awaitable[Any]]
 
-__all__ = ["channel_for", "server", "virtual_time"]
+__all__ = ["actor_cluster", "channel_for", "server", "virtual_time"]
 
 _ABSENT: Final = "absent"
 """What an option is without the plugin that adds it."""
@@ -72,6 +72,22 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
         return target
 
     return serve
+
+
+@pytest.fixture
+def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[Any]]:
+    """Provide ``await actor_cluster(*classes)``, which runs actors in memory. The test runs in virtual time.
+
+    The result has ``actor(cls, key)`` for proxies and ``await restart(downtime=0)``, which keeps only the stored state.
+    The options are ``factories``, a dict from class to factory, and ``settings``. It is closed after the test.
+    """
+
+    async def open_cluster(*classes: type, **options: Any) -> Any:
+        from orbit_net._cluster.actors.durable.harness import ActorCluster  # noqa: PLC0415 - see above
+
+        return await _orbit_net_opener(ActorCluster(classes, **options))
+
+    return open_cluster
 
 
 @pytest.fixture

@@ -114,3 +114,36 @@ class InvocationRerouted(Occurrence):
     node: str
     target: str
     fields: tuple[tuple[str, str], ...]
+
+
+@set_module("orbit_net.observe")
+@event
+class SaveEnded(Occurrence):
+    """A commit of a durable actor to the state store finished. Emitted in the task of its turn.
+
+    ``actors`` is the number of actors in the commit. ``outcome`` is ``saved``, ``conflict``, ``fenced``, ``failed`` or
+    ``unknown``.
+    """
+
+    topics: ClassVar = ("actors",)
+    reference: Any
+    actors: int
+    seconds: float
+    outcome: str
+
+
+@set_module("orbit_net.observe")
+@event
+class ReminderFired(Occurrence):
+    """The turn of a reminder finished. It started ``late`` seconds after the reminder was due.
+
+    ``outcome`` is ``value``, or ``failure`` if the reminder will fire again.
+    """
+
+    topics: ClassVar = ("actors",)
+    reference: Any
+    name: str
+    method: str
+    late: float
+    seconds: float
+    outcome: str

@@ -22,9 +22,10 @@ from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from orbit_net._cluster.actors.actor_type import ActorType
+    from orbit_net._cluster.actors.chain import WaitingTurn
     from orbit_net._cluster.actors.mailbox import Turn
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net.directory import ActorClaim
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("orbit_net.messaging")
 
 _LEASE: Final = "the node lost its lease before the method started"
-_INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, while the method ran", LOST)
+INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, while the method ran", LOST)
 """Reported as LOST, not as undelivered, because the method may have had partial effects."""
 
 
@@ -99,7 +100,7 @@ class Activation:
         """Shared by all activations: the method or hook that each runs now and its start time, the oldest first."""
         self._scope: anyio.CancelScope | None = None
         """Around ``on_activate``, then around all turns until one is cancelled: a scope per turn would be slow."""
-        self._cancel_result = _INTERRUPTED
+        self._cancel_result = INTERRUPTED
         self._mailbox = Mailbox()
         self._work = LoneSignal()
         self._actor: Any = None
@@ -231,10 +232,10 @@ class Activation:
         if self._is_lost() or not self._has_valid_turn():
             return False
         # The callers of the queued turns also wait for any actor that the hook invokes.
-        waiting = WaitChain(self.reference, self._mailbox.turns, self._claim)
+        waiting = self._hook_chain(self._mailbox.turns)
         calling.set(waiting)
         try:
-            self._actor = self._type.make(self.reference)
+            self._actor = self._make()
             hook = getattr(self._actor, "on_activate", None)
             if hook is not None:
                 self._running[self] = "on_activate", anyio.current_time()
@@ -252,7 +253,7 @@ class Activation:
             self.phase = Phase.CLOSING
             what = f"activating {self.reference}"
             if isinstance(error, InvocationFailed):
-                failure = refusal(f"{what} failed: {error.reason}", _platform_of(error))
+                failure = refusal(f"{what} failed: {error.reason}", platform_of(error))
             else:
                 failure = failure_of(what, error)
             self._mailbox.empty(failure)
@@ -262,6 +263,12 @@ class Activation:
             self._running.pop(self, None)
         _log.debug("actor %s is activated", self.reference, extra={"actor": str(self.reference)})
         return True
+
+    def _make(self) -> Any:
+        return self._type.make(self.reference)
+
+    def _hook_chain(self, asked: Iterable[WaitingTurn]) -> WaitChain:
+        return WaitChain(self.reference, asked, self._claim)
 
     def _has_valid_turn(self) -> bool:
         """Reject leading turns with an unknown method or bad arguments; return whether a valid turn remains."""
@@ -279,7 +286,7 @@ class Activation:
         return False
 
     async def _deactivate(self) -> None:
-        waiting = WaitChain(self.reference, (), self._claim)  # the next activation waits for this hook
+        waiting = self._hook_chain(())  # the next activation waits for this hook
         calling.set(waiting)
         try:
             hook = getattr(self._actor, "on_deactivate", None)
@@ -308,7 +315,7 @@ class Activation:
     async def _serve(self) -> None:
         """Run turns until closed. After a cancelled turn the actor goes on, as after one that raised."""
         while True:
-            self._cancel_result = _INTERRUPTED
+            self._cancel_result = INTERRUPTED
             with anyio.CancelScope() as self._scope:
                 await self._run_turns()
             if not self._scope.cancel_called:
@@ -327,7 +334,7 @@ class Activation:
                     break
                 self._running[self] = turn.invocation.method, current_time()
                 await self._run_turn(turn)
-                if self._cancel_result is not _INTERRUPTED:
+                if self._cancel_result is not INTERRUPTED:
                     return  # the method finished despite its cancellation, which must not hit the next one
                 if turns:
                     now = current_time()
@@ -350,7 +357,7 @@ class Activation:
         try:
             result = await self._result(turn)
             if self._claim is not None and self._is_lost():
-                result = _INTERRUPTED
+                result = INTERRUPTED
         finally:
             waiting.end()
             del self._running[self]
@@ -369,7 +376,7 @@ class Activation:
             returned = True
             return InvocationValue(write_json(value))
         except InvocationFailed as error:
-            return refusal(error.reason, _platform_of(error))
+            return refusal(error.reason, platform_of(error))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
             _log.error("actor method %s.%s failed", self.reference, method, exc_info=True)
@@ -381,7 +388,7 @@ class Activation:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
 
 
-def _platform_of(error: InvocationFailed) -> str:
+def platform_of(error: InvocationFailed) -> str:
     """Keep a deadlock retryable on its way up the call chain."""
     return DEADLOCK if error.platform == DEADLOCK else PLATFORM
 

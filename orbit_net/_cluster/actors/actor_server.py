@@ -18,8 +18,12 @@ from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.activation import Activation, Phase
 from orbit_net._cluster.actors.actor_type import ActorType
 from orbit_net._cluster.actors.chain import comes_back, free
+from orbit_net._cluster.actors.durable.activation import DurableActivation
+from orbit_net._cluster.actors.durable.actor import Actor, is_durable
+from orbit_net._cluster.actors.durable.actor_class import ActorClass
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
+from orbit_net._cluster.actors.interleaving import InterleavingActivation
 from orbit_net._cluster.actors.mailbox import Turn
 from orbit_net._cluster.actors.reply_to import LOST
 from orbit_net._cluster.actors.settings import ActorSettings
@@ -29,6 +33,7 @@ from orbit_net.model import Failure
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
@@ -106,6 +111,7 @@ class ActorServer(Openable):
 
     Different actors run concurrently. An actor is **not re-entrant**: while one of its methods awaits, its next
     invocation waits. A call chain that returns to a waiting actor would deadlock, so it is rejected immediately.
+    Methods marked :func:`reentrant` are exempt from both rules.
 
     Use it with ``async with``. Exiting cancels the actors' tasks; call :meth:`drain` first to let them finish.
 
@@ -134,6 +140,8 @@ class ActorServer(Openable):
         self._emptied = Signal()
         self._leaving = Signal()
         self._all_leave = False
+        self._host: Host | None = None
+        """Set by the node that owns this server."""
         self._may_have = has_room
         self._quota = ActivationQuota(self._has_room)
 
@@ -153,7 +161,18 @@ class ActorServer(Openable):
         name = actor_class.__name__ if name is None else name
         if name in self._types:
             raise ConfigurationError(f"the actor type {name!r} is already registered")
-        self._types[name] = ActorType(actor_class, name, factory)
+        host = self._host
+        if not issubclass(actor_class, Actor):
+            self._types[name] = ActorType(actor_class, name, factory)
+        elif host is None:
+            raise ConfigurationError(f"{name} is an Actor, which needs a node: register it with an ActorNode")
+        else:
+            self._types[name] = ActorClass(actor_class, name, factory, host)
+        if host is not None:
+            host.reentrant.update((name, method) for method in self._types[name].reentrant)
+            if is_durable(actor_class):
+                host.durable_types.add(name)
+                host.start()
 
     @property
     def addressable_types(self) -> tuple[str, ...]:
@@ -325,7 +344,7 @@ class ActorServer(Openable):
         if not actor_type.has(invocation.method):
             _refuse(invocation, reply_to, refusal(actor_type.lacks(invocation.method)))
             return
-        if reference in invocation.callers:
+        if reference in invocation.callers and invocation.method not in actor_type.reentrant:
             _refuse(invocation, reply_to, refusal(comes_back(reference)))
             return
         activation = self._activations.get(reference) or self._activate(reference, actor_type, reply_to, claim)
@@ -355,9 +374,10 @@ class ActorServer(Openable):
             of = "" if admitted else f", {self._quota.count(client or '')} of them for {client}"
             reason = f"no capacity for another actor: {len(self._activations)} are active{of}"
             return Failure(reason, full=True)
-        activation = self._activations[reference] = Activation(
-            reference, actor_type, self.settings, claim, self._running
-        )
+        kind: Callable[..., Activation] = InterleavingActivation if actor_type.reentrant else Activation
+        if isinstance(actor_type, ActorClass):
+            kind = DurableActivation
+        activation = self._activations[reference] = kind(reference, actor_type, self.settings, claim, self._running)
         if client is not None:
             self._quota.enter(client, activation)
         with free():  # the actor outlives the call that activates it

@@ -15,6 +15,8 @@ from orbit_net._base.observe.actors import (
     InvocationRerouted,
     InvocationRetried,
     InvocationStarted,
+    ReminderFired,
+    SaveEnded,
     invocation_numbers,
 )
 from orbit_net._base.observe.directory import SearchEnded, SearchStarted, search_numbers
@@ -115,3 +117,17 @@ def emit_reroute(invocation: Invocation, node: NodeId, target: NodeId) -> None:
     if observed.actors is not None:
         facts = invocation.reference, invocation.method, str(node), str(target), invocation.context
         observed.actors.tell(InvocationRerouted(*facts))
+
+
+def emit_save(reference: AddressableReference, actors: int, seconds: float, outcome: str) -> None:
+    """Emit the outcome of a commit to the state store."""
+    if observed.actors is not None:
+        observed.actors.tell(SaveEnded(reference, actors, seconds, outcome))
+
+
+def emit_reminder(
+    reference: AddressableReference, name: str, method: str, late: float, seconds: float, *, failed: bool
+) -> None:
+    """Emit the outcome of a reminder's turn."""
+    if observed.actors is not None:
+        observed.actors.tell(ReminderFired(reference, name, method, late, seconds, "failure" if failed else "value"))

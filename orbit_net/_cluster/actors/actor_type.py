@@ -1,4 +1,4 @@
-"""Actor classes: discovery of their methods, binding of JSON arguments, and the ``idempotent`` marker."""
+"""Actor classes: discovery of their methods, binding of JSON arguments, and the markers of methods."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from inspect import Parameter
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from orbit_net._base.strict_json import read_json, write_json
@@ -149,9 +149,18 @@ def unwrapped(invocation: Invocation) -> Invocation:
 
 
 _MARK: Final = "__orbit_idempotent__"
+REENTRANT: Final = "__orbit_reentrant__"
 _HOOKS: Final = frozenset({"on_activate", "on_deactivate"})
 
-_marked: Final[WeakKeyDictionary[type, frozenset[str]]] = WeakKeyDictionary()
+
+class Marks(NamedTuple):
+    """The names of a class's marked methods."""
+
+    idempotent: frozenset[str] = frozenset()
+    reentrant: frozenset[str] = frozenset()
+
+
+_marked: Final[WeakKeyDictionary[type, Marks]] = WeakKeyDictionary()
 
 
 def idempotent(function: Function) -> Function:
@@ -167,27 +176,45 @@ def idempotent(function: Function) -> Function:
     return function
 
 
-def idempotent_methods(actor_class: type) -> frozenset[str]:
-    """Return the names of a class's idempotent methods. The result is cached per class."""
+def reentrant(function: Function) -> Function:
+    """Let an actor method start immediately, even while other turns of its actor are waiting, or are waiting for it.
+
+    It interleaves with them at each ``await``. In an :class:`Actor` with state, it sees the last saved state and must
+    not change it.
+    """
+    setattr(function, REENTRANT, True)
+    return function
+
+
+def marks_of(actor_class: type) -> Marks:
+    """Return the names of a class's marked methods. The result is cached per class."""
     found = _marked.get(actor_class)
     if found is None:
         members = inspect.getmembers(actor_class)
-        found = _marked[actor_class] = frozenset(name for name, member in members if getattr(member, _MARK, False))
+        names = (frozenset(name for name, one in members if getattr(one, mark, False)) for mark in (_MARK, REENTRANT))
+        found = _marked[actor_class] = Marks(*names)
     return found
 
 
 class ActorType:
     """A registered actor type. Its methods are the class's public ``async def`` methods, except the two hooks.
 
+    ``local`` names further public members that are not invoked remotely.
+
     Raises :class:`ConfigurationError` if there are none, or if a public method is not ``async def`` or lacks ``self``.
     """
 
     def __init__(
-        self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None = None
+        self,
+        actor_class: type,
+        name: str,
+        factory: Callable[[AddressableReference], Any] | None = None,
+        local: Collection[str] = (),
     ) -> None:
         self.name = name
         self.make: Callable[[AddressableReference], Any] = actor_class if factory is None else factory
-        self._methods = _methods_of(actor_class)
+        self._methods = _methods_of(actor_class, local)
+        self.reentrant = marks_of(actor_class).reentrant
         if not self._methods:
             raise ConfigurationError(f"the actor type {name!r} has no public async method")
 
@@ -234,7 +261,7 @@ class ActorType:
         return f"<ActorType {self.name}: {', '.join(sorted(self._methods))}>"
 
 
-def _methods_of(actor_class: type) -> dict[str, MethodParameters]:
+def _methods_of(actor_class: type, local: Collection[str]) -> dict[str, MethodParameters]:
     methods = {}
     for name, member in inspect.getmembers(actor_class, inspect.isroutine):
         where = f"{actor_class.__name__}.{name}"
@@ -242,7 +269,7 @@ def _methods_of(actor_class: type) -> dict[str, MethodParameters]:
         bound = isinstance(raw, (staticmethod, classmethod))
         if name in _HOOKS and (bound or not inspect.iscoroutinefunction(member)):
             raise ConfigurationError(f"{where} is {_kind_of(raw)}; it must be 'async def {name}(self)'")
-        if name.startswith("_") or name in _HOOKS or not (bound or inspect.isfunction(raw)):
+        if name.startswith("_") or name in _HOOKS or name in local or not (bound or inspect.isfunction(raw)):
             continue
         if isinstance(raw, classmethod) and not inspect.iscoroutinefunction(member):
             continue  # an alternative constructor

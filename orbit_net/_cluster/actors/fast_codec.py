@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._rpc.codec.runtime import lengths, prefix, varint, write
 from orbit_net.codec import Codec
 from orbit_net.errors import OrbitError
@@ -36,6 +37,7 @@ _ID, _SOURCE, _TARGET, _CONTENT, _ATTEMPTS = 0x08, 0x12, 0x1A, 0x22, 0x28
 _TIMEOUT, _LEASE, _CLIENT = b"\xa0\x06", b"\xa8\x06", b"\xba\x06"
 _REQUEST, _RESPONSE, _VALUE = 0x22, 0x2A, 0x0A
 _REFERENCE, _METHOD, _ARGUMENTS, _REROUTED = 0x0A, 0x12, 0x1A, b"\x20\x01"
+_DURABLE = b"\xba\x06"
 
 _SHORT_KEY: Final = 64
 """Maximum length of a key whose encoding is cached."""
@@ -107,7 +109,12 @@ def _invocation(content: Invocation) -> bytes:
     data = name(reference) + _field(_METHOD, content.method.encode())
     if arguments:
         data += _field(_ARGUMENTS, arguments)
-    return data + _REROUTED if content.reason else data
+    if content.reason:
+        data += _REROUTED
+    if type(content) is DurableInvocation and content.header:
+        header = content.header.encode()
+        data += _DURABLE + write(len(header)) + header
+    return data
 
 
 # --- reading ---------------------------------------------------------------------------------------
@@ -176,9 +183,14 @@ def _request(data: bytes, at: int, end: int) -> Invocation:
         arguments = data[begin:at].decode()
     if at < end and data[at : at + 2] == _REROUTED:
         at, reason = at + 2, InvocationReason.REROUTED
-    if at != end:
+    if at == end:
+        return Invocation(reference, method, arguments, reason)
+    if data[at : at + 2] != _DURABLE:
         raise _OtherFormError
-    return Invocation(reference, method, arguments, reason)
+    begin, at = _span(data, at + 1, _DURABLE[1])
+    if not begin < at == end:
+        raise _OtherFormError
+    return DurableInvocation(reference, method, arguments, reason, header=data[begin:at].decode())
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
-from orbit_net._cluster.actors.reply_to import DEADLOCK, LOST, PLATFORM, TIMED_OUT
+from orbit_net._cluster.actors.reply_to import (
+    ABORTED,
+    CONFLICT,
+    DEADLOCK,
+    LOST,
+    PLATFORM,
+    SAVE_FAILED,
+    SAVE_IN_DOUBT,
+    STALE,
+    TIMED_OUT,
+)
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.errors import (
     ConfigurationError,
@@ -20,11 +31,14 @@ from orbit_net.errors import (
     OrbitError,
     OrbitTimeout,
     Overloaded,
+    SaveFailed,
+    SaveInDoubt,
+    TransactionAborted,
 )
 from orbit_net.model import Failure, InvocationFailure, InvocationValue, Message, RoutedUnicast, Unicast
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
     from random import Random
 
     from orbit_net._cluster.actors.chain import WaitChain
@@ -34,6 +48,15 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net.model import Invocation, NodeId, Target
+
+
+_DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
+    SAVE_FAILED: SaveFailed,
+    STALE: SaveFailed,
+    SAVE_IN_DOUBT: SaveInDoubt,
+    CONFLICT: partial(TransactionAborted, retryable=True),
+    ABORTED: TransactionAborted,
+}
 
 
 class Invoker:
@@ -56,6 +79,8 @@ class Invoker:
         self._random = random
         self._here = here
         self._deadlocks = deadlocks
+        self.reentrant: set[tuple[str, str]] = set()
+        """The known re-entrant methods, as actor type and method name."""
         self._running = False
         self._backing_off: dict[anyio.Event, None] = {}
         """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
@@ -87,7 +112,7 @@ class Invoker:
         until = _sooner(now + (self.settings.timeout if timeout is None else timeout), inherited_deadline.get())
         caller, wait = calling.get(), None
         if caller is not None:
-            _check_chain(invocation, caller)
+            _check_chain(invocation, caller, self.reentrant)
             wait = self._deadlocks.add(caller, invocation.reference, now)
         attempts, lost_nodes, may_have_run = 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
@@ -222,9 +247,11 @@ def _sooner(deadline: float, inherited: float | None) -> float:
     return deadline if inherited is None else min(deadline, inherited)
 
 
-def _check_chain(invocation: Invocation, caller: WaitChain) -> None:
-    """Reject an invocation of an actor that is waiting in the same call chain."""
+def _check_chain(invocation: Invocation, caller: WaitChain, reentrant: Collection[tuple[str, str]]) -> None:
+    """Reject an invocation of an actor that is waiting in the same call chain, unless the method is re-entrant."""
     if invocation.reference in caller.chain():
+        if (invocation.reference.addressable_type, invocation.method) in reentrant:
+            return
         raise InvocationFailed(
             comes_back(invocation.reference),
             actor_type=invocation.reference.addressable_type,
@@ -233,7 +260,7 @@ def _check_chain(invocation: Invocation, caller: WaitChain) -> None:
         )
 
 
-def _failed(invocation: Invocation, failure: InvocationFailure) -> InvocationFailed:
+def _failed(invocation: Invocation, failure: InvocationFailure) -> OrbitError:
     error = InvocationFailed(
         failure.description,
         actor_type=invocation.reference.addressable_type,
@@ -242,7 +269,12 @@ def _failed(invocation: Invocation, failure: InvocationFailure) -> InvocationFai
     )
     # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
     error.retryable = failure.platform == DEADLOCK
-    return error
+    kind = _DURABLE_ERRORS.get(failure.platform)
+    if kind is None:
+        return error
+    specific = kind(str(error))
+    specific.__cause__ = error
+    return specific
 
 
 def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: bool) -> str | OrbitError:

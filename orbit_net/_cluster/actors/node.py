@@ -13,11 +13,17 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer
+from orbit_net._cluster.actors.actor_type import Marks, marks_of
 from orbit_net._cluster.actors.announcement import Inquiry, announce
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
 from orbit_net._cluster.actors.departures import Departures
+from orbit_net._cluster.actors.durable.actor import Actor as ActorBase
+from orbit_net._cluster.actors.durable.actor_class import ActorClass
+from orbit_net._cluster.actors.durable.host import Host
+from orbit_net._cluster.actors.durable.reference import DurableRef
+from orbit_net._cluster.actors.durable.schema import Schema
 from orbit_net._cluster.actors.handover import Handover
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
@@ -25,11 +31,12 @@ from orbit_net._cluster.actors.link_pool import LinkPool
 from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED
 from orbit_net._cluster.actors.node_service import NodeService
 from orbit_net._cluster.actors.peer_info import PeerInfo
-from orbit_net._cluster.actors.reference import ActorProxy, ActorRef, marked
+from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.route import Deliver, Forward, Refuse, route
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
     AddressableReference,
     Failure,
@@ -48,6 +55,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net._cluster.actors.wire_message import WireMessage
+    from orbit_net._cluster.state.store import StateStore
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.directory import Directory
     from orbit_net.interceptor import Interceptor
@@ -58,6 +66,8 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 Actor = TypeVar("Actor")
+
+_NO_MARKS: Final = Marks()
 
 
 @set_module("orbit_net.messaging")
@@ -82,6 +92,8 @@ class ActorNode(Openable):
             nodes.
         security: Authenticates nodes and authorizes invocations, and has its own TLS settings. With a shared secret,
             also serve ``security.service``. Without it, a peer's claimed node ID is trusted.
+        store: Keeps the state and reminders of durable actors. All nodes must share it. The node does not open or close
+            it.
 
     Example::
 
@@ -108,8 +120,10 @@ class ActorNode(Openable):
         max_in_flight: int = 2_048,
         max_unanswered: int = MOST_UNANSWERED,
         security: ClusterSecurity | None = None,
+        store: StateStore | None = None,
     ) -> None:
         self.node_id = node_id
+        self.store = store
         self.directory = directory
         self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
         self._lookup = lookup = Lookup(directory)
@@ -145,6 +159,10 @@ class ActorNode(Openable):
         self._router = InvocationRouter(
             node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
         )
+        self._host = self.actors._host = Host(  # noqa: SLF001 - internal to this package
+            self, self._tasks, self._links.timers, self._random, self._deliver_late, self._invoker.reentrant
+        )
+        self._types = self.actors._types  # noqa: SLF001 - internal to this package
         self._unsubscribe: Callable[[], None] | None = None
 
     @property
@@ -189,25 +207,57 @@ class ActorNode(Openable):
             idempotent: Further methods that may be retried after a lost connection.
             via: Nodes to route the invocations through, in order.
         """
-        name = actor_type if isinstance(actor_type, str) else actor_type.__name__
+        if isinstance(actor_type, str):
+            name, marks, local = actor_type, _NO_MARKS, self._types.get(actor_type)
+            schema = local.schema if isinstance(local, ActorClass) else None
+        else:
+            name, marks = actor_type.__name__, marks_of(actor_type)
+            schema = Schema.of(actor_type) if issubclass(actor_type, ActorBase) else None
+            if marks.reentrant:
+                self._invoker.reentrant.update((name, method) for method in marks.reentrant)
         reference = AddressableReference(name, key_of(key))
-        methods = marked(actor_type) | frozenset(idempotent)
-        return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
+        methods = marks.idempotent.union(idempotent) if idempotent else marks.idempotent
+        if schema is None:
+            return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
+        return DurableRef(self._host, schema, reference, timeout=timeout, idempotent=methods, via=via)
 
     def proxy(self, actor_class: type[Actor], key: Key | str | int | None = None, *, timeout: Timeout = None) -> Actor:
         """Return a typed proxy whose methods invoke the actor on whichever node hosts it."""
         return cast("Actor", ActorProxy(actor_class, self.ref(actor_class, key, timeout=timeout)))
 
+    def actor(
+        self,
+        actor_class: type[Actor],
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Actor:
+        """Return a typed proxy like :meth:`proxy`, optionally for a call that must apply only once.
+
+        An :class:`Actor` with state stores the ``idempotency_key`` with the result of the first call that succeeds, and
+        returns that result when the call is repeated. Use a new key for each operation.
+        """
+        if idempotency_key is None:
+            return self.proxy(actor_class, key, timeout=timeout)
+        ref = self.ref(actor_class, key, timeout=timeout)
+        if not isinstance(ref, DurableRef):
+            raise ConfigurationError(f"{actor_class.__name__} is not an Actor, so it cannot store an idempotency key")
+        ref.use_key(idempotency_key)
+        return cast("Actor", ActorProxy(actor_class, ref))
+
     # --- lifecycle -------------------------------------------------------------------------------
 
     async def open(self) -> Self:
         """Start hosting and invoking actors. Raises :class:`ConfigurationError` if the node is reopened."""
+        self._host.check()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()
         self._links.start(self._tasks)
         self._invoker.start()
         self._tasks.start_soon(self._deadlocks.run)
+        self._host.start()
         self._unsubscribe = self.directory.subscribe(self._node_changed)
         # The directory may be reused from an earlier node object, and already have departures.
         self._lookup.node_status(self.node_id, self.status)

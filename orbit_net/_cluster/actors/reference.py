@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Timeout, timeout_of
-from orbit_net._cluster.actors.actor_type import MethodParameters, idempotent_methods
+from orbit_net._cluster.actors.actor_type import MethodParameters
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Invocation
 
@@ -17,6 +17,13 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.node import ActorNode
     from orbit_net.model import AddressableReference, NodeId
+
+
+class Sender(Protocol):
+    """Runs the invocations of a handle: its node, or a layer above that."""
+
+    async def invoke(self, invocation: Invocation, *, timeout: Timeout, idempotent: bool, via: Sequence[NodeId]) -> str:
+        """Return an invocation's result as JSON."""
 
 
 @set_module("orbit_net.messaging")
@@ -42,7 +49,7 @@ class ActorRef:
         idempotent: frozenset[str] = frozenset(),
         via: Sequence[NodeId] = (),
     ) -> None:
-        self._node = node
+        self._node: Sender = node
         self.reference = reference
         self.timeout = None if timeout is None else timeout_of(timeout)
         self.idempotent = idempotent
@@ -139,8 +146,3 @@ def _named(bound: inspect.BoundArguments) -> dict[str, Any]:
         else:
             named[name] = value
     return named
-
-
-def marked(actor_class: type | str) -> frozenset[str]:
-    """Return the idempotent methods of a class. For a bare type name, none are known."""
-    return frozenset() if isinstance(actor_class, str) else idempotent_methods(actor_class)

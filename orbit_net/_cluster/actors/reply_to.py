@@ -21,6 +21,24 @@ TIMED_OUT: Final = "orbit_net: timed out"
 DEADLOCK: Final = "orbit_net: deadlock"
 """The platform of a failure that broke a deadlock. The caller gets a retryable ``InvocationFailed``."""
 
+SAVE_FAILED: Final = "orbit_net: save failed"
+"""The platform of a turn whose changes were certainly not saved."""
+
+STALE: Final = "orbit_net: stale"
+"""The platform of a turn that was not saved because its record had changed. The next activation may succeed."""
+
+SAVE_IN_DOUBT: Final = "orbit_net: save in doubt"
+"""The platform of a turn whose changes may have been saved."""
+
+SETTLED: Final = "orbit_net: settled"
+"""The platform of a method's failure that also holds for all earlier attempts of the call."""
+
+CONFLICT: Final = "orbit_net: transaction conflict"
+"""The platform of a transaction that was aborted and may be retried."""
+
+ABORTED: Final = "orbit_net: transaction aborted"
+"""The platform of a transaction that was aborted because one of its calls failed."""
+
 
 class ReplyTo(Protocol):
     """The receiver of one request's response. Its members never block."""

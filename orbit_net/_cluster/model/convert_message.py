@@ -16,6 +16,7 @@ from orbit_net._cluster.model.message import (
     MAX_CALLERS,
     MAX_DECLINED,
     MAX_HOPS,
+    DurableInvocation,
     Failure,
     InfoRequest,
     InfoResponse,
@@ -79,6 +80,7 @@ class InvocationConverter:
             callers=[AddressableReferenceConverter.to_proto(caller) for caller in invocation.callers],
             declined=[NodeIdConverter.to_proto(node) for node in invocation.declined],
             context=dict(invocation.context),
+            durable=invocation.header if isinstance(invocation, DurableInvocation) else "",
         )
 
     @staticmethod
@@ -90,7 +92,7 @@ class InvocationConverter:
         if not message.method:
             raise DecodeError("InvocationRequestProto.method: it is empty")
         context = context_of(message.context.items()) if message.context else ()
-        if not (message.callers or message.declined):
+        if not (message.callers or message.declined or message.durable):
             return Invocation(reference, message.method, message.arguments, reason, context=context)
         callers = tuple(
             required(f"InvocationRequestProto.callers[{index}]", AddressableReferenceConverter.from_proto, caller)
@@ -102,7 +104,8 @@ class InvocationConverter:
         )
         field = "InvocationRequestProto.callers" if len(callers) > MAX_CALLERS else "InvocationRequestProto.declined"
         given = reference, message.method, message.arguments, reason, callers, declined
-        return built(field, lambda: Invocation(*given, context=context))
+        invocation = built(field, lambda: Invocation(*given, context=context))
+        return DurableInvocation.of(invocation, message.durable) if message.durable else invocation
 
 
 @set_module("orbit_net.model")

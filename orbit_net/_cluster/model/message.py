@@ -95,6 +95,19 @@ class Invocation:
             raise ConfigurationError(f"the invocation of {self.reference} needs a method that is not empty")
 
 
+@dataclass(frozen=True, slots=True)
+class DurableInvocation(Invocation):
+    """An invocation with the header of durable actors. A subclass, so that other invocations do not pay for it."""
+
+    header: str = field(default="", repr=False)
+
+    @classmethod
+    def of(cls, one: Invocation, header: str) -> DurableInvocation:
+        """Return an invocation with this header."""
+        routing = one.reason, one.callers, one.declined
+        return cls(one.reference, one.method, one.arguments, *routing, one.signature, one.wrapped, one.context, header)
+
+
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class InvocationValue:

@@ -233,6 +233,11 @@ class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestPr
     together; more are taken for none, and peers that do not know the field go without.
     """
 
+    durable: "str" = _pb.field(103, "string")
+    """For durable actors: the call's retry slot, idempotency key and transaction, as a JSON array. Peers that do not know the
+    field host no durable actors.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class InvocationResponseErrorProto(

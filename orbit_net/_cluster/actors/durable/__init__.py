@@ -1,0 +1,1 @@
+"""The runtime of ``Actor`` classes: state, transactions, idempotency keys, timers and reminders."""

@@ -1,0 +1,220 @@
+"""The base class of actors with state, typed methods, timers and reminders."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
+
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import duration
+from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from datetime import timedelta
+
+    from typing_extensions import TypeVar as DefaultedTypeVar
+
+    from orbit_net._base.validation import Timeout
+    from orbit_net._cluster.actors.durable.activation import DurableActivation
+    from orbit_net.model import AddressableReference, Key
+
+    State = DefaultedTypeVar("State", default=None)
+else:
+    State = TypeVar("State")
+
+Other = TypeVar("Other")
+Function = TypeVar("Function", bound="Callable[..., Awaitable[Any]]")
+
+TRANSACTIONAL: Final = "__orbit_transactional__"
+
+
+def transactional(function: Function) -> Function:
+    """Make all state changes of an :class:`Actor` method, and of the actors it calls, atomic and serializable.
+
+    The method runs again after a conflict, so it should have no effects other than on state, reminders and timers. If
+    any of its calls to an :class:`Actor` fails, nothing changes, even if the method catches the error. Called within a
+    transaction, it joins that one.
+    """
+    setattr(function, TRANSACTIONAL, True)
+    return function
+
+
+@set_module("orbit_net.messaging")
+class Actor(Generic[State]):
+    """An actor whose state is saved before each response, and whose arguments and results follow their annotations.
+
+    ``State`` is a dataclass with defaults for all fields, or a protobuf message. A subclass of the bare ``Actor`` has
+    no state and no reminders. All changes made through this class take effect when the turn succeeds, or not at all.
+
+    Example::
+
+        class Wallet(Actor[Purse]):
+            async def deposit(self, amount: Decimal) -> Decimal:
+                self.state.balance += amount
+                return self.state.balance
+    """
+
+    schema_version: ClassVar[int] = 1
+    """Stored with the state. Raise it when old state needs :meth:`upgrade_state`."""
+
+    _orbit_activation: DurableActivation | None = None
+
+    def __init__(self, reference: AddressableReference | None = None) -> None:
+        """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""
+
+    @classmethod
+    def upgrade_state(cls, data: Any, version: int) -> Any:
+        """Return the JSON value ``data``, stored under the schema ``version``, in the form of ``version + 1``."""
+        return data
+
+    @property
+    def state(self) -> State:
+        """The actor's state, available during its turns and hooks. Change it in place, or assign to it."""
+        state: State = _turn(self).state
+        return state
+
+    @state.setter
+    def state(self, state: State) -> None:
+        _turn(self).state = state
+
+    @property
+    def key(self) -> str | int | None:
+        """The actor's key; None for a singleton."""
+        return getattr(_activation(self).reference.key, "key", None)
+
+    def now(self) -> datetime:
+        """Return the time in UTC on the clock of reminders, which is virtual in the ``actor_cluster`` fixture."""
+        return datetime.fromtimestamp(_activation(self).host.clock(), UTC)
+
+    def actor(
+        self,
+        actor_class: type[Other],
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Other:
+        """Return a typed proxy of another actor; see :meth:`ActorNode.actor`."""
+        return _activation(self).host.node.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+
+    def delete_state(self) -> None:
+        """Delete the state and all reminders. ``state`` then has its default value."""
+        _turn(self).delete()
+
+    def deactivate(self) -> None:
+        """Deactivate the actor after this turn. The next invocation activates it again."""
+        turn = _turn(self)
+        turn.effects.append(turn.activation.defer_queued)
+
+    def set_reminder(
+        self,
+        name: str,
+        method: Callable[..., Awaitable[object]],
+        *arguments: Any,
+        after: float | timedelta | None = None,
+        at: datetime | None = None,
+        every: float | timedelta | None = None,
+    ) -> None:
+        """Save a reminder with the state, replacing any of that name. It fires at least once, and activates the actor.
+
+        Args:
+            name: Identifies the reminder within this actor.
+            method: An async method of this actor, such as ``self._expire``. It is stored by name.
+            arguments: The method's arguments.
+            after: The delay until it first fires, in seconds or as a timedelta. The default is ``every``.
+            at: The time at which it first fires, with a time zone, instead of ``after``.
+            every: The period, if it repeats. Periods that were missed entirely are skipped.
+        """
+        turn = _turn(self)
+        if at is not None:
+            if after is not None or getattr(at, "tzinfo", None) is None:
+                raise ConfigurationError("'at' must be a datetime with a time zone, and excludes 'after'")
+            after = max(0.0, at.timestamp() - turn.activation.host.clock())
+        turn.set_reminder(_name(name), _method_name(self, method), arguments, *_schedule(after, every))
+
+    def cancel_reminder(self, name: str) -> bool:
+        """Cancel a reminder, and return whether it existed."""
+        return _turn(self).cancel_reminder(name)
+
+    def set_timer(
+        self,
+        name: str,
+        method: Callable[..., Awaitable[object]],
+        *arguments: Any,
+        after: float | timedelta | None = None,
+        every: float | timedelta | None = None,
+    ) -> None:
+        """Start a timer, replacing any of that name. It is not saved, and neither keeps nor makes the actor active.
+
+        The arguments are those of :meth:`set_reminder`. ``every`` counts from the end of the previous tick.
+        """
+        _turn(self).set_timer(_name(name), _method_name(self, method), arguments, *_schedule(after, every))
+
+    def cancel_timer(self, name: str) -> None:
+        """Cancel a timer, if it exists."""
+        turn = _turn(self)
+        turn.effects.append(lambda: turn.activation.timers.cancel(name))
+
+
+def _activation(actor: Actor[Any]) -> DurableActivation:
+    # During the constructor, the instance is not yet attached to its activation.
+    return actor._orbit_activation or _turn(actor).activation  # noqa: SLF001 - this module's class
+
+
+def _turn(actor: Actor[Any]) -> TurnContext:
+    turn = calling.get()
+    own = actor._orbit_activation  # noqa: SLF001 - this module's class
+    if not isinstance(turn, TurnContext) or turn.over or own not in (None, turn.activation):
+        raise ConfigurationError(
+            f"the state, reminders and timers of {type(actor).__name__} are available only during its own turns; "
+            "call it through a proxy, and use a timer for background work"
+        )
+    return turn
+
+
+def _name(name: object) -> str:
+    if not isinstance(name, str):
+        raise ConfigurationError(f"the name of a timer or reminder must be a string, not {type(name).__name__}")
+    return name
+
+
+def _method_name(actor: object, method: Any) -> str:
+    name: str = getattr(method, "__name__", "")
+    if getattr(actor, name, None) != method or not name:
+        raise ConfigurationError(
+            f"a timer or reminder needs a method of its own actor, such as self._expire, not {name or type(method)}"
+        )
+    return name
+
+
+def _schedule(after: float | timedelta | None, every: float | timedelta | None) -> tuple[float, float | None]:
+    period = None if every is None else duration("every", every)
+    if after is not None:
+        return duration("after", after, zero=True), period
+    if period is None:
+        raise ConfigurationError("a timer or reminder needs a time: pass 'after' or 'every'")
+    return period, period
+
+
+def state_type_of(actor_class: type) -> Any:
+    """Return the ``State`` of an :class:`Actor` subclass, through generic base classes; None if it has none."""
+    for base in vars(actor_class).get("__orig_bases__", actor_class.__bases__):
+        origin = get_origin(base) or base
+        if isinstance(origin, type) and issubclass(origin, Actor):
+            found = State if origin is Actor else state_type_of(origin)
+            if isinstance(found, TypeVar):
+                found = dict(zip(origin.__parameters__, get_args(base), strict=False)).get(found)  # type: ignore[attr-defined]
+            if found not in (None, type(None)):
+                return found
+    return None
+
+
+def is_durable(actor_class: type) -> bool:
+    """Return whether a class needs a state store: it is an :class:`Actor` with state or with transactions."""
+    return issubclass(actor_class, Actor) and (
+        state_type_of(actor_class) is not None
+        or any(getattr(getattr(actor_class, name, None), TRANSACTIONAL, False) for name in dir(actor_class))
+    )

@@ -1,0 +1,85 @@
+"""A single node in memory, behind the ``actor_cluster`` fixture."""
+
+from __future__ import annotations
+
+import time
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+import anyio
+
+from orbit_net._base.aio.tasks import Openable
+from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.actors.settings import ActorSettings
+from orbit_net._cluster.state.memory import MemoryStore
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from orbit_net._cluster.state.store import StateStore
+    from orbit_net.model import AddressableReference, Key
+
+Other = TypeVar("Other")
+
+_NEVER = 1e9
+"""The poll interval in seconds. A single node knows all reminders, and polls would slow down virtual time."""
+
+
+class ActorCluster(Openable):
+    """Runs actors without sockets or files. Its wall clock follows the event loop's, so it may be virtual.
+
+    Args:
+        classes: The actor classes.
+        factories: Functions that create the instances of some classes, given the actor's reference.
+        settings: By default actors never become idle, since looking for idle ones would slow down virtual time.
+        store: The state store, by default a new one in memory.
+    """
+
+    def __init__(
+        self,
+        classes: Sequence[type],
+        *,
+        factories: Mapping[type, Callable[[AddressableReference], Any]] | None = None,
+        settings: ActorSettings | None = None,
+        store: StateStore | None = None,
+    ) -> None:
+        self._classes = classes
+        self._factories = factories or {}
+        self._settings = settings or ActorSettings(idle=inf, slow_turn=inf)
+        self._store = store or MemoryStore()
+        self._epoch = int(time.time()) - anyio.current_time()
+        self._node = self._new_node()
+
+    def _new_node(self) -> ActorNode:
+        types = NodeCapabilities(tuple(one.__name__ for one in self._classes))
+        info = NodeInfo(NodeId("test"), "127.0.0.1", 1, types)
+        directory = StaticNodeResolver([info], local=info.id)
+        node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
+        host = node._host  # noqa: SLF001 - internal to this package
+        host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
+        for actor_class in self._classes:
+            node.register(actor_class, factory=self._factories.get(actor_class))
+        return node
+
+    async def open(self) -> Self:
+        """Start the node."""
+        await self._node.open()
+        return self
+
+    async def aclose(self) -> None:
+        """Stop the node."""
+        await self._node.aclose()
+
+    def actor(self, actor_class: type[Other], key: Key | str | int | None = None, **options: Any) -> Other:
+        """Return a typed proxy, valid until the next restart; see :meth:`ActorNode.actor`."""
+        return self._node.actor(actor_class, key, **options)
+
+    async def restart(self, *, downtime: float = 0.0) -> None:
+        """Stop the node as in a crash, and start a new one on the same store after ``downtime`` seconds."""
+        await self._node.aclose()
+        await anyio.sleep(downtime)
+        self._node = self._new_node()
+        await self._node.open()

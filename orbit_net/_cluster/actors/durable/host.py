@@ -1,0 +1,147 @@
+"""The services that a node provides to its ``Actor`` activations and proxies."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from secrets import token_urlsafe
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import anyio
+
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.strict_json import write_json
+from orbit_net._cluster.actors.chain import free
+from orbit_net._cluster.actors.durable.document import reference_of
+from orbit_net._cluster.actors.durable.header import RELEASE
+from orbit_net._cluster.actors.durable.reminders import ReminderPoller
+from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
+from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.model import Invocation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from random import Random
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.actors.durable.transaction import Transaction
+    from orbit_net._cluster.actors.node import ActorNode
+    from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.state.store import StateStore
+    from orbit_net._rpc.transport.timers import Timers
+    from orbit_net.model import AddressableReference
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_RELEASE_TIMEOUT: Final = 2.0
+
+
+class _Callback(NamedTuple):
+    expire: Callable[[], None]
+
+
+class Host:
+    """The store, clock, timers and retry slots of one node. ``redeliver`` routes an invocation again."""
+
+    def __init__(
+        self,
+        node: ActorNode,
+        tasks: TaskOwner,
+        timers: Timers,
+        random: Random,
+        redeliver: Callable[[Invocation, ReplyTo], None],
+        reentrant: set[tuple[str, str]],
+    ) -> None:
+        self.node = node
+        self.random = random
+        self.redeliver = redeliver
+        self.clock: Callable[[], float] = time.time
+        """Returns seconds since the epoch."""
+        self.durable_types: set[str] = set()
+        self.reentrant = reentrant
+        """The known re-entrant methods, as actor type and method name."""
+        self.reminders = ReminderPoller(self)
+        self._tasks = tasks
+        self._timers = timers
+        self._polling = False
+        self._name = ""
+        self._numbers = count(1)
+        self._slots: dict[AddressableReference, set[int]] = {}
+        self._gate = LogRateLimiter(OUTAGE)
+
+    @property
+    def store(self) -> StateStore:
+        """The node's state store. Raises :class:`ConfigurationError` if it has none."""
+        if self.node.store is None:
+            raise ConfigurationError(
+                f"the durable actor types {', '.join(sorted(self.durable_types))} need a state store: "
+                "run them on an OrbitNode, or pass 'store' to the ActorNode"
+            )
+        return self.node.store
+
+    def check(self) -> None:
+        """Raise :class:`ConfigurationError` if the node has durable types and no store."""
+        if self.durable_types:
+            _ = self.store
+
+    def start(self) -> None:
+        """Start delivering reminders, if the node runs and has durable types."""
+        if self.durable_types and self._tasks.running and not self._polling:
+            self.start_soon(self.reminders.run, self.store)
+            self._polling = True
+
+    def now(self) -> int:
+        """Return milliseconds since the epoch."""
+        return int(self.clock() * 1_000)
+
+    def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
+        """Start a task outside the current call chain, unless the node has stopped."""
+        if self._tasks.running:
+            with free():
+                self._tasks.start_soon(task, *args)
+
+    def call_later(self, delay: float, function: Callable[[], None]) -> Callable[[], None]:
+        """Call ``function`` after ``delay`` seconds; return a function that cancels this."""
+        return partial(self._timers.cancel, self._timers.add(self._timers.now() + delay, _Callback(function)))
+
+    def new_id(self) -> str:
+        """Return an ID that is unique in the cluster."""
+        return token_urlsafe(12)
+
+    def take_slot(self, reference: AddressableReference) -> tuple[int, str, int]:
+        """Return a free retry slot for calls of an actor: its index, its name and a new sequence number."""
+        self._name = self._name or token_urlsafe(9)
+        used = self._slots.setdefault(reference, set())
+        index = len(used)
+        while index in used:
+            index -= 1
+        used.add(index)
+        return index, f"{self._name}.{index}", next(self._numbers)
+
+    def free_slot(self, reference: AddressableReference, index: int) -> None:
+        """Make a retry slot available to the next call."""
+        used = self._slots[reference]
+        used.remove(index)
+        if not used:
+            del self._slots[reference]
+
+    def release_participants(self, transaction: Transaction) -> None:
+        """Report a transaction's outcome to its participants, once. The lock of one that is not reached expires."""
+        outcomes, transaction.outcomes = transaction.outcomes, None
+        if outcomes is not None:
+            for entry in transaction.entries.values():
+                if entry.lock:
+                    arguments = write_json([entry.lock, entry.turns, outcomes.get(entry.actor, NOT_COMMITTED)])
+                    self.start_soon(self._release, Invocation(reference_of(entry.actor), RELEASE, arguments))
+
+    async def _release(self, invocation: Invocation) -> None:
+        with suppress(OrbitError):
+            await self.node.invoke(invocation, timeout=_RELEASE_TIMEOUT, idempotent=True)
+
+    def log_store_failure(self, operation: str, reference: AddressableReference, reason: str) -> None:
+        """Log a failed load or save. During an outage, only one a minute is a warning."""
+        level, extra = self._gate.level(anyio.current_time()), {"actor": str(reference)}
+        _log.log(level, "failed to %s the state of %s: %s", operation, reference, reason, extra=extra)

@@ -1,0 +1,159 @@
+"""The caller's side of an ``Actor``: typed arguments, retries under a key, and calls within a transaction."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from orbit_net._base.validation import Timeout, timeout_of
+from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
+from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.actors.durable.values import Mismatch, within
+from orbit_net._cluster.actors.reference import ActorRef
+from orbit_net._cluster.actors.reply_to import SETTLED, STALE
+from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net.errors import (
+    ConfigurationError,
+    ConnectionLost,
+    DecodeError,
+    InvocationFailed,
+    OrbitError,
+    OrbitTimeout,
+    SaveFailed,
+    SaveInDoubt,
+)
+
+if TYPE_CHECKING:
+    import inspect
+    from collections.abc import Sequence
+
+    from orbit_net._cluster.actors.durable.host import Host
+    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.transaction import Transaction
+    from orbit_net.model import AddressableReference, Invocation, NodeId
+
+
+class DurableRef(ActorRef):
+    """A handle of an ``Actor``. :meth:`invoke` takes JSON values, and a proxy takes the annotated types."""
+
+    __slots__ = ("_host", "_schema")
+
+    def __init__(self, host: Host, schema: Schema, reference: AddressableReference, **options: Any) -> None:
+        super().__init__(host.node, reference, **options)
+        self._node = DurableSender(host, "", stateful=schema.stateful)
+        self._host = host
+        self._schema = schema
+
+    def use_key(self, key: object) -> None:
+        """Send an idempotency key with each call."""
+        if not self._schema.stateful:
+            name = self.reference.addressable_type
+            raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
+        if not (isinstance(key, str) and 0 < len(key) <= MAX_KEY):
+            raise ConfigurationError(f"an idempotency key must be a string of 1 to {MAX_KEY} characters")
+        self._node = DurableSender(self._host, key, stateful=True)
+
+    async def carry(
+        self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
+    ) -> Any:
+        """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
+        if signature is None:
+            return await super().carry(method, given)
+        schema = self._schema.method(method)
+        try:
+            given = schema.encode((), given)[1] if isinstance(given, dict) else schema.encode(given, {})[0]
+        except Mismatch as error:
+            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
+        value = await super().carry(method, given, signature)
+        try:
+            return within("result", schema.result.decode, value)
+        except Mismatch as error:
+            raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
+
+
+class DurableSender:
+    """Adds the header to invocations. ``key`` is the idempotency key, or empty."""
+
+    __slots__ = ("_host", "_key", "_stateful")
+
+    def __init__(self, host: Host, key: str, *, stateful: bool) -> None:
+        self._host = host
+        self._key = key
+        self._stateful = stateful
+
+    async def invoke(self, invocation: Invocation, *, timeout: Timeout, idempotent: bool, via: Sequence[NodeId]) -> str:
+        """Return an invocation's result as JSON."""
+        host, reference, turn, header = self._host, invocation.reference, calling.get(), None
+        seconds = host.node.settings.timeout if timeout is None else timeout_of(timeout)
+        if isinstance(turn, TurnContext) and not turn.over:
+            if turn.transaction is not None:
+                return await self._join(turn.transaction, invocation, seconds, via)
+            if not self._key:
+                header = turn.derived_header(reference, invocation.method)
+        if not self._stateful or (idempotent and not self._key):
+            return await host.node.invoke(invocation, timeout=timeout, idempotent=idempotent, via=via)
+        if header is not None:
+            return await self._retried(invocation, header, seconds, via)
+        index, slot, sequence = host.take_slot(reference)
+        try:
+            return await self._retried(invocation, Header(slot, sequence, -1, self._key), seconds, via)
+        finally:
+            host.free_slot(reference, index)
+
+    async def _retried(self, invocation: Invocation, header: Header, timeout: float, via: Sequence[NodeId]) -> str:
+        """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
+        node, started, age, attempts = self._host.node, anyio.current_time(), max(header.age, 0), 0
+        deadline = min(started + timeout, inherited_deadline.get() or inf)
+        in_doubt = header.age >= 0  # an earlier attempt of the calling turn may have made this call
+        while True:
+            try:
+                return await node.invoke(DurableInvocation.of(invocation, header.text()), timeout=timeout, via=via)
+            except OrbitError as error:
+                attempts += 1
+                delay = node.settings.backoff.delay(attempts, self._host.random)
+                timeout = deadline - anyio.current_time() - delay
+                lost = isinstance(error, ConnectionLost)
+                stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
+                if timeout <= 0 or not (lost or stale):
+                    if in_doubt and not _is_conclusive(error):
+                        kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
+                        text = f"an earlier attempt of {invocation.reference}.{invocation.method} may have been applied"
+                        raise kind(f"{text}; the last one failed: {error}") from error
+                    raise
+                in_doubt = in_doubt or lost
+            await anyio.sleep(delay)
+            header = header._replace(age=age + int((anyio.current_time() - started) * 1_000))
+
+    async def _join(
+        self, transaction: Transaction, invocation: Invocation, timeout: float, via: Sequence[NodeId]
+    ) -> str:
+        """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
+        header = transaction.header._replace(key=self._key) if self._key else transaction.header
+        reference = invocation.reference
+        transaction.calls += 1
+        try:
+            response = await self._host.node.invoke(
+                DurableInvocation.of(invocation, header.text()), timeout=timeout, via=via
+            )
+            try:
+                return transaction.receive(response)
+            except ValueError:
+                raise DecodeError(f"{reference} did not join the transaction: it is not an Actor") from None
+        except BaseException as error:
+            reason = error if isinstance(error, OrbitError) else "it was cancelled"
+            retry = isinstance(error, OrbitError) and error.retryable
+            transaction.fail(f"the transaction was aborted: the call of {reference} failed: {reason}", retry=retry)
+            raise
+        finally:
+            transaction.calls -= 1
+
+
+def _is_conclusive(error: OrbitError) -> bool:
+    """Return whether the error of a repeated call also holds for its earlier attempts."""
+    return isinstance(error, (SaveInDoubt, ConnectionLost)) or (
+        isinstance(error, InvocationFailed) and error.platform == SETTLED
+    )

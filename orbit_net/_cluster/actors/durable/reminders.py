@@ -1,0 +1,127 @@
+"""Finds the actors with due reminders in the store's index, and invokes them."""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.actors.durable.document import reference_of
+from orbit_net._cluster.actors.durable.header import REMIND
+from orbit_net.errors import OrbitError
+from orbit_net.model import Invocation, NodeStatus
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.host import Host
+    from orbit_net._cluster.state.store import Due, StateStore
+    from orbit_net.model import AddressableReference
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_PAGE: Final = 256
+_CONCURRENT: Final = 256
+"""Maximum actors that one node wakes at a time."""
+_GAP: Final = 0.01
+"""Minimum seconds between two reads of the index."""
+_RETRY: Final = 5.0
+"""Seconds until an actor that could not be invoked is tried again."""
+
+
+class ReminderPoller:
+    """Reads only the index entries that are due before the next poll, so pending reminders cost nothing.
+
+    Every node polls for the types that it hosts, which needs no leader. The actor decides from its own record whether a
+    reminder is due, so a duplicate invocation does nothing.
+    """
+
+    def __init__(self, host: Host) -> None:
+        self.interval = 1.0
+        """Seconds between two polls. Reminders that this node saves need none: see :meth:`expect`."""
+        self._host = host
+        self._next = inf
+        """When to read the index next, on the event loop's clock."""
+        self._sooner = Signal()
+        self._finished = Signal()
+        self._waking: dict[str, bool] = {}
+        """The actors being invoked, and whether a poll has skipped them for that reason."""
+        self._failed: dict[str, float] = {}
+        self._gate = LogRateLimiter(OUTAGE)
+
+    def expect(self, due: int) -> None:
+        """Read the index no later than ``due``, in milliseconds since the epoch."""
+        self._poll_in(due / 1_000 - self._host.clock())
+
+    def _poll_in(self, delay: float) -> None:
+        when = anyio.current_time() + delay
+        if when < self._next:
+            self._next = when
+            self._sooner.set()
+
+    async def run(self, store: StateStore) -> None:
+        """Poll until cancelled."""
+        while True:
+            now = anyio.current_time()
+            self._next = now + self.interval
+            self._failed = {actor: retry for actor, retry in self._failed.items() if retry > now}
+            try:
+                await self._poll(store)
+            except Exception as error:  # noqa: BLE001 - the store may be a user's
+                self._warn("the reminder index", error)
+            await anyio.sleep(_GAP)
+            while anyio.current_time() < self._next:
+                with anyio.CancelScope(deadline=self._next):
+                    await self._sooner.wait()
+
+    async def _poll(self, store: StateStore) -> None:
+        host = self._host
+        until = int((host.clock() + self.interval) * 1_000)
+        after: Due | None = None
+        while host.node.status is NodeStatus.ACTIVE:
+            page = await store.due(until, after=after, limit=_PAGE)
+            for after in page:
+                if after.due > host.now():
+                    self.expect(after.due)
+                    return
+                await self._start(after.actor)
+            if len(page) < _PAGE:
+                return
+
+    async def _start(self, actor: str) -> None:
+        if actor in self._waking:
+            self._waking[actor] = True
+            return
+        if actor in self._failed:
+            self._poll_in(self._failed[actor] - anyio.current_time())
+            return
+        try:
+            reference = reference_of(actor)
+        except ValueError as error:
+            self._warn(actor, error)
+            return
+        if reference.addressable_type in self._host.durable_types:
+            while len(self._waking) >= _CONCURRENT:
+                await self._finished.wait()
+            self._waking[actor] = False
+            self._host.start_soon(self._wake, actor, reference)
+
+    async def _wake(self, actor: str, reference: AddressableReference) -> None:
+        try:
+            while await self._host.node.invoke(Invocation(reference, REMIND, "[]"), idempotent=True) == "true":
+                pass
+        except OrbitError as error:
+            self._failed[actor] = anyio.current_time() + _RETRY
+            self._poll_in(_RETRY)
+            self._warn(actor, error)
+        finally:
+            if self._waking.pop(actor):
+                self._poll_in(10 * _GAP)
+            self._finished.set()
+
+    def _warn(self, where: str, error: Exception) -> None:
+        if self._host.node.status is NodeStatus.ACTIVE:
+            level = self._gate.level(anyio.current_time())
+            _log.log(level, "failed to deliver reminders, retrying: %s: %s", where, error)

@@ -1,0 +1,188 @@
+"""One activation's cached record, and its loads and commits.
+
+The cache is *trusted* only after this activation has written the record. Until then, a commit of an earlier activation
+or of a transaction may still be on its way to the store, so each turn reads the record again. Such a commit is guarded
+by the version that it read, so it cannot succeed after our write. Activating and reading therefore write nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.durable.document import Snapshot, id_of, read_document
+from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED, UNKNOWN, Entry
+from orbit_net._cluster.actors.durable.values import Mismatch
+from orbit_net._cluster.actors.failure import refusal
+from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced
+from orbit_net.errors import OrbitError
+from orbit_net.model import Failure
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.document import Document
+    from orbit_net._cluster.actors.durable.host import Host
+    from orbit_net._cluster.actors.durable.schema import Schema
+    from orbit_net._cluster.actors.durable.transaction import Transaction
+    from orbit_net._cluster.state.store import Write
+    from orbit_net.directory import ActorClaim
+    from orbit_net.model import AddressableReference, InvocationFailure
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_ABSENT: Final = Snapshot()
+
+
+class Storage:
+    """The record of one activation. An actor without state has an empty one, which is never loaded or written."""
+
+    __slots__ = (
+        "_claim",
+        "_fresh",
+        "_host",
+        "_reference",
+        "_schema",
+        "actor",
+        "broken",
+        "loads",
+        "snapshot",
+        "trusted",
+    )
+
+    def __init__(self, host: Host, schema: Schema, reference: AddressableReference, claim: ActorClaim | None) -> None:
+        self._host = host
+        self._schema = schema
+        self._reference = reference
+        self._claim = claim
+        self.actor = id_of(reference)
+        self.snapshot = _ABSENT
+        self.trusted = not schema.stateful
+        self.broken = False
+        """Whether the activation must end: it is superseded, its record is unreadable, or a save has failed."""
+        self.loads = 0
+        """The number of refreshes started."""
+        self._fresh = 0
+        """The refresh that gave the snapshot, or 0 if the record may have changed since."""
+
+    def is_current(self, loads: int) -> bool:
+        """Return whether the snapshot serves a call that arrived when :attr:`loads` had this value."""
+        return self.trusted or self._fresh > loads
+
+    def distrust(self) -> None:
+        """Record that someone else may write, or may have written, the record."""
+        self.trusted, self._fresh = not self._schema.stateful, 0
+
+    async def refresh(self) -> Failure | InvocationFailure | None:
+        """Update the snapshot, or return the response for a turn that cannot start."""
+        self.loads += 1
+        loaded = await self.load()
+        if not isinstance(loaded, Snapshot):
+            return loaded
+        self.snapshot, self._fresh = loaded, self.loads
+        return None
+
+    async def load(self) -> Snapshot | Failure | InvocationFailure:
+        """Return the stored record without caching it, or the response for a turn that cannot start."""
+        reference = self._reference
+        if len(self.actor) > MAX_ID:
+            return refusal(f"the actor's type and key take {len(self.actor)} bytes in the store; the limit is {MAX_ID}")
+        try:
+            record = await self._host.store.load(self.actor)
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            self._host.log_store_failure("load", reference, _text(error))
+            return Failure(f"failed to load the state of {reference}: {_text(error)}")
+        if record is None:
+            return _ABSENT
+        if self._claim is not None and record.fence > self._claim.fence:
+            self.broken = True
+            reason = f"it was saved with fencing token {record.fence}, and this activation has {self._claim.fence}"
+            self._host.log_store_failure("load", reference, reason)
+            return Failure(f"the activation of {reference} is superseded: {reason}")
+        if record.version == self.snapshot.version:
+            return self.snapshot
+        try:
+            return Snapshot(record.version, record.fence, read_document(record.data, self._schema))
+        except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
+            self.broken = True
+            _log.error("the stored state of %s cannot be read", reference, exc_info=True)
+            cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {type(error).__name__}"
+            return refusal(f"the stored state of {reference} cannot be read, and is left as it is: {cause}")
+
+    def entry(self, snapshot: Snapshot, document: Document | None, lock: str = "", turns: int = 0) -> Entry:
+        """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
+        # Without leases there are no tokens. Keeping the stored one lets a record move between kinds of cluster.
+        fence = snapshot.fence if self._claim is None else self._claim.fence
+        data, due = (None, None) if document is None else (document.text(self._schema.version), document.due)
+        return Entry(self.actor, snapshot.version, fence, data, due, snapshot.document.due, lock, turns)
+
+    def adopt(self, document: Document, version: int) -> None:
+        """Record that the store has committed this activation's write."""
+        fence = self.snapshot.fence if self._claim is None else self._claim.fence
+        self.snapshot, self.trusted = Snapshot(version, fence, document), True
+        if document.reminders:
+            self._host.reminders.expect(document.due or 0)
+
+    async def save(self, document: Document | None, transaction: Transaction | None = None) -> InvocationFailure | None:
+        """Commit a new document, if any, together with a transaction's entries. Return the failure, if any."""
+        if transaction is None or not transaction.entries:
+            if document is None:
+                return None
+            writes = [self.entry(self.snapshot, document).write()]
+        else:
+            entries = dict(transaction.entries)
+            if self._schema.stateful:
+                entries[self.actor] = self.entry(self.snapshot, document)
+            writes = [entry.write() for entry in entries.values()]
+        if len(writes) > MAX_WRITES:
+            return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
+        size = sum(len(write.data or b"") for write in writes)
+        if size > MAX_COMMIT_BYTES:
+            return refusal(f"nothing was saved: the state takes {size} bytes; the limit is {MAX_COMMIT_BYTES}")
+        return await self._commit(writes, document, transaction)
+
+    async def _commit(
+        self, writes: list[Write], document: Document | None, transaction: Transaction | None
+    ) -> InvocationFailure | None:
+        # Assume the worst first, since the commit may be cancelled.
+        trusted, outcomes, outcome = self.trusted, dict.fromkeys([write.actor for write in writes], UNKNOWN), "unknown"
+        self.distrust()
+        if transaction is not None:
+            transaction.outcomes = outcomes
+        started = anyio.current_time()
+        try:
+            outcomes.update(zip(list(outcomes), await self._host.store.commit(writes), strict=True))
+            outcome = "saved"
+        except (Conflict, Fenced) as error:
+            outcome = "fenced" if isinstance(error, Fenced) else "conflict"
+            if transaction is not None:  # any of its actors may be the stale one, so all read their records again
+                return refusal(f"the transaction was aborted: {error}", CONFLICT)
+            return self._failed(f"the state was not saved, because another writer has changed it: {error}", STALE)
+        except CommitFailed as error:
+            outcome = "failed"
+            outcomes.update(dict.fromkeys(outcomes, NOT_COMMITTED))
+            return self._failed(f"the state was not saved: {error}", SAVE_FAILED)
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            return self._failed(f"the state may or may not have been saved: {_text(error)}", SAVE_IN_DOUBT)
+        finally:
+            if observed.actors is not None:
+                from orbit_net._cluster.actors.actor_stats import emit_save  # noqa: PLC0415 - few observe
+
+                emit_save(self._reference, len(writes), anyio.current_time() - started, outcome)
+        if document is None:
+            self.trusted = trusted
+        else:
+            self.adopt(document, outcomes[self.actor])
+        return None
+
+    def _failed(self, reason: str, platform: str) -> InvocationFailure:
+        self.broken = True
+        self._host.log_store_failure("save", self._reference, reason)
+        return refusal(reason, platform)
+
+
+def _text(error: Exception) -> str:
+    """Return the message of this library's errors, but only the type of others, whose text may be confidential."""
+    return str(error) if isinstance(error, OrbitError) else type(error).__name__

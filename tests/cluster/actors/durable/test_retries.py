@@ -1,0 +1,125 @@
+"""Idempotency keys, and the runtime's retries after a lost connection."""
+
+import json
+from decimal import Decimal
+
+import anyio
+import pytest
+
+from orbit_net._cluster.actors.durable.document import Document
+from orbit_net._cluster.actors.durable.header import Header, earlier_outcome, with_failure, with_success
+from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
+from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
+from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed, SaveInDoubt
+from orbit_net.model import InvocationValue
+from support.wallets import ScriptedStore, Wallet, nodes
+
+pytestmark = pytest.mark.anyio
+
+ONE = Decimal(1)
+NOW = 10**12
+
+
+async def test_repeated_key_returns_the_stored_result_for_a_day(actor_cluster):
+    cluster = await actor_cluster(Wallet)
+    assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(ONE) == 1
+    await cluster.restart(downtime=23 * 3600)
+    await cluster.actor(Wallet, "ann", idempotency_key="other").deposit(ONE)
+    keyed = cluster.actor(Wallet, "ann", idempotency_key="k")
+    assert await keyed.deposit(amount=ONE) == 1
+    with pytest.raises(InvocationFailed, match="already used"):
+        await keyed.deposit(Decimal(2))
+    await anyio.sleep(2 * 3600)
+    await cluster.actor(Wallet, "ann", idempotency_key="third").deposit(ONE)
+    assert await keyed.deposit(ONE) == 4
+
+
+async def test_nested_call_of_a_repeated_turn_applies_once(actor_cluster):
+    store = ScriptedStore()
+    cluster = await actor_cluster(Wallet, store=store)
+    await cluster.actor(Wallet, "ann").deposit(Decimal(5))
+    store.script = [super(ScriptedStore, store).commit, CommitUnknown()]
+    keyed = cluster.actor(Wallet, "ann", idempotency_key="k")
+    with pytest.raises(SaveInDoubt):
+        await keyed.tip("bob", ONE)
+    await keyed.tip("bob", ONE)
+    assert [await cluster.actor(Wallet, name).balance() for name in ("ann", "bob")] == [4, 1]
+
+
+async def test_failure_of_a_keyed_call_rules_out_its_earlier_attempt(actor_cluster):
+    store = ScriptedStore()
+    cluster = await actor_cluster(Wallet, store=store)
+    store.script = [CommitUnknown()]
+    keyed = cluster.actor(Wallet, "ann", idempotency_key="k")
+    with pytest.raises(SaveInDoubt):
+        await keyed.deposit(ONE)
+    with pytest.raises(InvocationFailed):
+        await keyed.deposit(-ONE)
+    with pytest.raises(CommitFailed):
+        store.apply(store.commits[0])
+
+
+@pytest.mark.parametrize("method", ["tip", "pay"])
+async def test_call_is_retried_after_a_lost_connection_and_applies_once(virtual_time, method):
+    async with nodes() as both, anyio.create_task_group() as group:
+        ann = both.client.actor(Wallet, "ann")
+        await ann.deposit(Decimal(5))
+
+        async def disconnect():
+            await anyio.sleep(0.5)
+            await both.disconnect()
+
+        group.start_soon(disconnect)
+        await getattr(ann, method)("bob" if method == "tip" else ["bob"], ONE, 1)
+        assert (await ann.balance(), await both.client.actor(Wallet, "bob").balance()) == (4, 1)
+
+
+async def test_failed_retry_does_not_claim_that_nothing_was_saved(virtual_time):
+    async with nodes() as both:
+
+        async def lose(writes):
+            await both.disconnect()
+            raise CommitUnknown
+
+        both.store.script = [lose, CommitFailed()]
+        with pytest.raises(ConnectionLost, match="may have been"):
+            await both.client.actor(Wallet, "ann").deposit(ONE)
+
+
+async def test_sequential_calls_leave_one_receipt(actor_cluster):
+    store = ScriptedStore()
+    ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
+    for _ in range(5):
+        await ann.deposit(ONE)
+    assert len(json.loads(store.records["Wallet/ann"].data)["slots"]["receipts"]) == 1
+
+
+async def test_key_needs_an_actor_with_state(actor_cluster):
+    cluster = await actor_cluster(Wallet)
+    with pytest.raises(ConfigurationError, match="1 to 256"):
+        cluster.actor(Wallet, idempotency_key="")
+    with pytest.raises(ConfigurationError, match="not an Actor"):
+        cluster.actor(ScriptedStore, idempotency_key="k")
+
+
+def saved(document, header, result="1"):
+    return with_success(document, header, "", result, NOW, changed=True)
+
+
+def test_slot_replays_its_last_call_and_rejects_older_ones():
+    document = saved(Document(), Header("a", 5))
+    assert earlier_outcome(document, Header("a", 5, 10), "", NOW) == InvocationValue("1")
+    assert earlier_outcome(document, Header("a", 6, 10), "", NOW) is None
+    assert earlier_outcome(document, Header("a", 4), "", NOW).platform == SAVE_IN_DOUBT
+    failed = with_failure(document, Header("a", 6, 10), "no", NOW)
+    assert earlier_outcome(failed, Header("a", 6), "", NOW).description == "no"
+
+
+def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
+    document = Document()
+    for number in range(257):
+        document = saved(document, Header(str(number), 1))
+    assert earlier_outcome(document, Header("0", 1, 10), "", NOW).platform == SAVE_IN_DOUBT
+    assert earlier_outcome(document, Header("new", 1), "", NOW) is None
+    large = saved(Document(), Header("a", 1), "1" * 20_000)
+    assert "too large" in earlier_outcome(large, Header("a", 1, 10), "", NOW).description

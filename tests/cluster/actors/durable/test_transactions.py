@@ -1,0 +1,167 @@
+"""Transactions across durable actors."""
+
+from decimal import Decimal
+
+import anyio
+import pytest
+
+from orbit_net._base.aio.gather import gather
+from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
+from orbit_net.actors import Actor, transactional
+from orbit_net.errors import InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, TransactionAborted
+from orbit_net.model import AddressableReference, key_of
+from support.wallets import ScriptedStore, Wallet, nodes
+
+pytestmark = pytest.mark.anyio
+
+ONE = Decimal(1)
+
+
+class Bank(Actor):
+    @transactional
+    async def total(self, names: list[str]) -> Decimal:
+        return sum([await self.actor(Wallet, name).balance() for name in names])
+
+    @transactional
+    async def chain(self, *, fail: bool) -> Decimal:
+        await self.actor(Wallet, "ann").pay(["bob"], ONE)
+        seen = await self.actor(Wallet, "bob").deposit(ONE)
+        if fail:
+            raise InvocationFailed("changed my mind")
+        return seen
+
+    @transactional
+    async def impatient(self) -> None:
+        with anyio.move_on_after(0.1):
+            await self.actor(Wallet, "ann").deposit(ONE, 0.5)
+
+
+@pytest.fixture
+def store():
+    return ScriptedStore()
+
+
+@pytest.fixture
+def funded(actor_cluster, store):
+    async def start():
+        cluster = await actor_cluster(Wallet, Bank, store=store)
+        for name in ("ann", "bob"):
+            await cluster.actor(Wallet, name).deposit(Decimal(10))
+        store.commits.clear()
+        return cluster
+
+    return start
+
+
+async def balances(cluster, names=("ann", "bob")):
+    return [await cluster.actor(Wallet, name).balance() for name in names]
+
+
+async def test_transfer_is_one_commit_and_is_visible_when_acknowledged(funded, store):
+    cluster = await funded()
+    started = anyio.current_time()
+    await cluster.actor(Wallet, "ann").pay(["bob", "bob", "cy"], ONE)
+    assert await cluster.actor(Wallet, "bob").peek() == 12
+    assert await balances(cluster, ["ann", "bob", "cy"]) == [7, 12, 1]
+    assert [len(writes) for writes in store.commits] == [3]
+    assert anyio.current_time() == started  # no lock had to expire
+
+
+async def test_nested_transaction_joins_and_sees_earlier_writes(funded):
+    cluster = await funded()
+    with pytest.raises(InvocationFailed, match="changed my mind"):
+        await cluster.actor(Bank).chain(fail=True)
+    assert await balances(cluster) == [10, 10]
+    assert await cluster.actor(Bank).chain(fail=False) == 12
+    await cluster.restart()
+    assert await balances(cluster) == [9, 12]
+
+
+async def test_caught_error_of_a_participant_aborts(funded):
+    cluster = await funded()
+    with pytest.raises(TransactionAborted, match="insufficient funds") as caught:
+        await cluster.actor(Wallet, "ann").pay(["bob", "cy"], -ONE, catch=True)
+    assert not caught.value.retryable
+    assert await balances(cluster) == [10, 10]
+
+
+async def test_abandoned_call_aborts_and_its_lock_expires(funded):
+    cluster = await funded()
+    with pytest.raises(TransactionAborted, match="cancelled"):
+        await cluster.actor(Bank).impatient()
+    assert await balances(cluster) == [10, 10]
+
+
+async def test_opposite_transfers_all_succeed_and_readers_see_a_constant_total(funded):
+    cluster = await funded()
+
+    async def step(source, target):
+        if source is None:
+            assert await cluster.actor(Bank, target).total(["ann", "bob"]) == 20
+        else:
+            await cluster.actor(Wallet, source).pay([target], ONE, 0.003)
+
+    started = anyio.current_time()
+    await gather(step, [("ann", "bob"), ("bob", "ann"), (None, "x"), ("ann", "bob")] * 4)
+    assert anyio.current_time() - started < 1
+    assert await balances(cluster) == [6, 14]
+
+
+async def test_cycle_through_an_ordinary_turn_is_resolved(funded):
+    cluster = await funded()
+    async with anyio.create_task_group() as group:
+        group.start_soon(cluster.actor(Wallet, "ann").pay, ["cy", "bob"], ONE, 0.1)
+        await anyio.sleep(0.05)
+        await cluster.actor(Wallet, "bob").tip("cy", ONE)
+    assert await balances(cluster, ["ann", "bob", "cy"]) == [8, 10, 2]
+
+
+async def test_read_only_transaction_checks_and_writes_nothing(funded, store):
+    assert await (await funded()).actor(Bank).total(["ann", "bob"]) == 20
+    assert [write.data for write in store.commits[0]] == [None, None]
+
+
+@pytest.mark.parametrize("payees", [["bob"], ["bob", "bob"]])
+async def test_transaction_that_outlasts_its_lock_is_retried(funded, payees):
+    cluster = await funded()
+    async with anyio.create_task_group() as group:
+        group.start_soon(cluster.actor(Wallet, "ann").pay, payees, ONE, 3)
+        await anyio.sleep(1)
+        if len(payees) == 1:  # otherwise the version stays the same, and only the lock shows the loss
+            assert await cluster.actor(Wallet, "bob").deposit(Decimal(100)) == 110
+    assert await balances(cluster) == ([9, 111] if len(payees) == 1 else [8, 12])
+
+
+@pytest.mark.parametrize(("error", "raised"), [(CommitFailed(), SaveFailed), (CommitUnknown(), SaveInDoubt)])
+async def test_failed_commit_is_reported_and_a_late_one_applies_as_a_whole(funded, store, error, raised):
+    cluster = await funded()
+    store.script = [error]
+    with pytest.raises(raised):
+        await cluster.actor(Wallet, "ann").pay(["bob"], ONE)
+    assert await balances(cluster) == [10, 10]
+    if raised is SaveInDoubt:
+        store.apply(store.commits[0])
+        assert await balances(cluster) == [9, 11]
+
+
+async def test_too_many_actors_are_rejected(funded):
+    with pytest.raises(InvocationFailed, match="33 actors; the limit is 32"):
+        await (await funded()).actor(Bank).total([str(number) for number in range(33)])
+
+
+async def test_transfer_to_itself_is_rejected(funded):
+    with pytest.raises(InvocationFailed, match="not re-entrant"):
+        await (await funded()).actor(Wallet, "ann").pay(["ann"], ONE)
+
+
+async def test_client_cannot_act_as_the_root_of_a_transaction(virtual_time):
+    reference = AddressableReference("Wallet", key_of("ann"))
+    async with nodes() as both:
+        with pytest.raises(OrbitTimeout, match="only a node of the cluster"):
+            await both.client.invoke(
+                DurableInvocation(reference, "balance", header=Header(transaction="t").text()), timeout=0.3
+            )
+        with pytest.raises(InvocationFailed, match="invalid header"):
+            await both.client.invoke(DurableInvocation(reference, "balance", header="[1]"))
