@@ -18,6 +18,7 @@ from orbit_net._rpc.server.call import ServerStream, reject
 from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
 from orbit_net._rpc.server.web.cors import Cors, is_preflight, preflight_fields
+from orbit_net._rpc.server.web.exchange import Request
 from orbit_net._rpc.server.web.http2 import Http2Exchange
 from orbit_net._rpc.server.web.json_codec import JsonCodec, dump_json, has_json
 from orbit_net._rpc.server.web.protocols import (
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.call import ServerContext
-    from orbit_net._rpc.server.web.exchange import Exchange, Request
+    from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.server.web.settings import WebSettings
     from orbit_net._rpc.transport.stream import Stream
 
@@ -103,6 +104,7 @@ class Dispatcher:
         self._settings = settings
         self._context = context
         self._limits = context.settings
+        self._receive_limit = context.settings.receive_limit
         self._handlers = handlers
         self._services = services
         self._cors = Cors(settings)
@@ -134,6 +136,8 @@ class Dispatcher:
         """Return whether an HTTP/2 request is for the web protocols, and not native gRPC."""
         if block.parsed is not None:
             return False
+        if type(block.metadata) is Request:
+            return True
         content_type = block.get(b"content-type")
         return not is_grpc(content_type) or (
             self.json is not None and _media_type(content_type) == b"application/grpc+json"
@@ -148,6 +152,9 @@ class Dispatcher:
     def dispatch(self, exchange: Exchange) -> Call | None:
         """Return the call that serves a request, for the transport to run, or answer and release it. Never blocks."""
         request = exchange.request
+        if request.plan is not None:
+            form, head, exchange.origin = request.plan
+            return ServerStream(form.context, self._adapt(exchange, form, head.encoding), head)
         exchange.origin = self._cors.allow(request)
         try:
             if request.size > (limit := self._limits.max_header_list):
@@ -290,7 +297,7 @@ class Dispatcher:
                 message = b64decode(message + b"=" * (-len(message) % 4), b"-_", validate=True)
             except ValueError:
                 raise HttpError(400, Status.INVALID_ARGUMENT, "the query parameter message is not base64") from None
-        if len(message) > (limit := self._limits.receive_limit):
+        if len(message) > (limit := self._receive_limit):
             text = f"a message of {len(message)} bytes is larger than the limit of {limit} (max_receive_message)"
             raise HttpError(429, Status.RESOURCE_EXHAUSTED, text)
         return message
@@ -320,7 +327,7 @@ class Dispatcher:
             encoding = named.decode("latin-1").lower()
         if encoding in ("", IDENTITY):
             encoding = None
-        stream = adapter(exchange, context.headers, limits.receive_limit, compressed=encoding is not None)
+        stream = self._adapt(exchange, form, encoding)
         rejection = self._check(request, adapter, path, handler, encoding)
         if rejection is not None:
             if handler is None and isinstance(stream, ConnectUnary):
@@ -337,7 +344,12 @@ class Dispatcher:
         compression = limits.compression if limits.compression in accepts else None
         user_agent = None if agent is None else agent.decode("latin-1")
         head = RequestHead(path, handler, form.content_type, user_agent, encoding, accepts, compression)
+        if message is None and request.path in self._handlers:  # otherwise add_service() may change the result
+            request.plan = form, head, exchange.origin
         return ServerStream(context, stream, head)
+
+    def _adapt(self, exchange: Exchange, form: Format, encoding: str | None) -> WebStream:
+        return form.adapter(exchange, form.context.headers, self._receive_limit, compressed=encoding is not None)
 
     def _check(
         self, request: Request, adapter: type[WebStream], path: str, handler: Handler | None, encoding: str | None

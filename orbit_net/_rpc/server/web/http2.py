@@ -35,7 +35,10 @@ class Http2Exchange(Exchange):
     def __init__(self, stream: Stream, timers: Timers) -> None:
         block, connection = stream.headers, stream.connection
         assert block is not None
-        self.request = Request(block.pseudo[b":method"], block.pseudo[b":path"], block.fields, block.size)
+        # Equal header blocks are the same object while the HPACK table is unchanged, so most calls skip the parsing.
+        if block.metadata is None:
+            block.metadata = Request(block.pseudo[b":method"], block.pseudo[b":path"], block.fields, block.size)
+        self.request = block.metadata
         # A proxy sends the requests of many users on one connection, so none inherits its identity.
         peer = connection.peer
         self.peer = peer if peer.identity is None else replace(peer, identity=None)
@@ -90,9 +93,9 @@ class Http2Exchange(Exchange):
             self._stream.send_end()
 
     def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
-        if not self.writable:
-            return
         stream, wire = self._stream, self._connection.wire
+        if not stream.writable:
+            return
         wire.send_headers(stream.id, template, [*extra, (b"content-length", b"%d" % len(body))])
         if self.request.method != b"HEAD":
             wire.send_body(stream.id, body)

@@ -388,6 +388,18 @@ class ConnectUnary(Connect):
     _replies = 0
     _body: bytes | bytearray = b""
 
+    def _pull(self) -> bool:
+        exchange = self._exchange
+        if not exchange.complete or self._body:
+            return super()._pull()
+        # Fast path: the body has arrived in one piece.
+        data = exchange.take()
+        if len(data) <= self._deframer.limit:
+            self.supply(data)
+            return True
+        self._body = data
+        return super()._pull()
+
     def _feed(self, data: bytes) -> None:
         # An announced size is rejected before the body arrives.
         size, limit = max(self.headers.content_length or 0, len(self._body) + len(data)), self._deframer.limit
