@@ -43,6 +43,10 @@ class _Options(NamedTuple):
     python: bool
 
 
+_STRICT: Final = _Options(ignore_unknown=False, python=False)
+_LENIENT: Final = _Options(ignore_unknown=True, python=False)
+
+
 def from_dict(cls: Any, value: Any, *, ignore_unknown: bool = False) -> Any:
     """Return the message of ProtoJSON given as Python values. Raises :class:`DecodeError` with the field's path."""
     return _read(cls, value, _Options(ignore_unknown, python=True))
@@ -53,14 +57,14 @@ def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> A
     try:
         if not isinstance(text, str):
             text = text.decode(json.detect_encoding(text))
-        value = (_SIGNED_DECODER if _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
+        value = (_SIGNED_DECODER if "-0" in text and _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
     except json.JSONDecodeError as error:
         raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
     except ValueError as error:
         raise ParseError(f"{cls.__name__}: invalid JSON: {error}") from None
     except RecursionError:
         raise ParseError(f"cannot parse {cls.__name__}: the input is nested too deeply") from None
-    return _read(cls, value, _Options(ignore_unknown, python=False))
+    return _read(cls, value, _LENIENT if ignore_unknown else _STRICT)
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

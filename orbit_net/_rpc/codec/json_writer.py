@@ -34,8 +34,18 @@ class _Options(NamedTuple):
 
 def to_dict(message: Any, casing: Casing = Casing.CAMEL, *, defaults: bool = False) -> Any:
     """Return the ProtoJSON of a message as Python values. Raises :class:`EncodeError` with the path of the field."""
+    return _write(None, _Options(casing, defaults), message)
+
+
+def dict_writer(cls: Any) -> Callable[[Any], Any]:
+    """Return :func:`to_dict` with the default options for the instances of one class, without its lookups."""
+    options = _Options(Casing.CAMEL, defaults=False)
+    return partial(_write, _writer_of(cls, options), options)
+
+
+def _write(write: Write | None, options: _Options, message: Any) -> Any:
     try:
-        return _writer_of(type(message), _Options(casing, defaults))(message, DEPTH)
+        return (write or _writer_of(type(message), options))(message, DEPTH)
     except Invalid as error:
         raise SerializeError(f"{type(message).__name__}{error.path}: {error}") from None
     except Exception as error:

@@ -1,11 +1,15 @@
 """The ``[web]`` section: a node serves its application to web clients, and its own services only by name."""
 
+import subprocess
+import sys
+
 import anyio
 import pytest
 
+from orbit_net._cluster.node import application
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.server import WebSettings
+from orbit_net.server import Server, WebSettings
 from support.patience import HANG
 from support.web import JSON, Http1Client, Notes
 
@@ -25,6 +29,19 @@ def test_the_web_protocols_are_off_unless_enabled():
 def test_an_invalid_origin_is_reported_with_its_key():
     with pytest.raises(ConfigurationError, match=r"web\.cors_origins is .*a\.example/"):
         load(web={"enabled": True, "cors_origins": ["https://a.example/"]})
+
+
+def test_a_served_module_gets_the_web_settings_unless_it_makes_its_own_server(monkeypatch):
+    monkeypatch.setattr(application, "find_application", {"services": [Notes], "server": Server([])}.get)
+    assert application.new_server("services", WebSettings())._web is not None
+    with pytest.raises(ConfigurationError, match="omit --web"):
+        application.new_server("server", WebSettings())
+
+
+@pytest.mark.slow
+def test_h11_is_imported_only_for_http1():
+    program = "import sys, orbit_net.node as n, orbit_net.server as s; n.OrbitNode, s.Server([], web=True)"
+    subprocess.run([sys.executable, "-c", f"{program}; assert 'h11' not in sys.modules"], check=True, timeout=HANG)
 
 
 @pytest.mark.anyio

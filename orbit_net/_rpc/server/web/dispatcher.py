@@ -65,7 +65,10 @@ _FAMILIES: Final[Mapping[bytes, type[WebStream]]] = {
 
 
 class HttpError(Exception):
-    """A request that is answered with an HTTP error status and a Connect error in JSON, and is not a call."""
+    """A request that is answered with an HTTP error status, and is not a call.
+
+    The body is a Connect error in JSON. With the status UNKNOWN, for a request in no known protocol, it is plain text.
+    """
 
     def __init__(self, http_status: int, status: Status, message: str, *fields: Field) -> None:
         super().__init__(message)
@@ -183,8 +186,11 @@ class Dispatcher:
 
     def refuse(self, exchange: Exchange, error: HttpError) -> None:
         """Answer with ``error``, and release the exchange."""
-        body = dump_json(connect_error(error.status, str(error))).encode()
-        self.answer(exchange, error.http_status, b"application/json", body, error.fields)
+        if error.status is Status.UNKNOWN:
+            content_type, body = _TEXT, f"{error}\n"
+        else:
+            content_type, body = b"application/json", dump_json(connect_error(error.status, str(error)))
+        self.answer(exchange, error.http_status, content_type, body.encode(), error.fields)
 
     def _preflight(self, exchange: Exchange) -> None:
         # A closed service gets no permission either: with it, a page could send native gRPC over HTTP/2.
@@ -201,7 +207,7 @@ class Dispatcher:
 
     def _health(self, exchange: Exchange) -> None:
         if exchange.request.method not in (b"GET", b"HEAD"):
-            raise HttpError(405, Status.UNIMPLEMENTED, "the health endpoint takes GET", (b"allow", b"GET, HEAD"))
+            raise HttpError(405, Status.UNKNOWN, "the health endpoint takes GET", (b"allow", b"GET, HEAD"))
         name = _query(exchange.request).get("service", "")
         check = next((each.__health__ for each in self._services if hasattr(each, "__health__")), None)
         status = (None if name else "SERVING") if check is None else check(name)
@@ -230,7 +236,7 @@ class Dispatcher:
             if handler is None and not hidden:
                 raise HttpError(404, Status.UNIMPLEMENTED, not_found(request.path)) from None
             if query is not None and not hidden and not self._is_safe(request.path):
-                raise _only_post(request) from None
+                raise _only_post() from None
             raise
         if handler is not None and (mismatch := self._mismatch(request, form, handler)) is not None:
             if not hidden:
@@ -256,12 +262,12 @@ class Dispatcher:
                 raise HttpError(415, Status.UNKNOWN, text)
             return form
         if request.method != b"POST":
-            raise _only_post(request)
+            raise _only_post()
         content_type = request.get(b"content-type") or b""
         form = self._formats.get(content_type) or self._formats.get(_media_type(content_type))
         if form is None:
             shown = content_type[:64].decode("latin-1")
-            text = f"the content-type {shown!r} is not supported; use one of the types in accept-post"
+            text = f"the content-type {shown!r} is not supported; accept-post lists those that are (curl has --json)"
             raise HttpError(415, Status.UNKNOWN, text, (b"accept-post", b", ".join(self._formats)))
         if form.adapter is Grpc and not exchange.has_trailers:
             raise HttpError(505, Status.UNKNOWN, "gRPC needs HTTP/2 with trailers; use gRPC-Web or Connect here")
@@ -271,7 +277,7 @@ class Dispatcher:
         """Return why a request cannot reach ``handler``, or None."""
         # Any page can make a browser send a GET, whatever the CORS settings.
         if request.method == b"GET" and not self._is_safe(request.path):
-            return _only_post(request)
+            return _only_post()
         if handler is NO_HANDLER:
             return None
         unary = handler.cardinality is Cardinality.UNARY_UNARY
@@ -378,12 +384,9 @@ def _query(request: Request) -> dict[str, str]:
     return dict(parse_qsl(request.query.decode("latin-1"), encoding="latin-1"))
 
 
-def _only_post(request: Request) -> HttpError:
-    text = "use POST; GET is only for methods with idempotency_level = NO_SIDE_EFFECTS"
-    return HttpError(405, Status.UNKNOWN, f"{request.method[:16].decode('latin-1')} is not allowed: {text}", _ALLOW)
-
-
-_ALLOW: Final = (b"allow", b"POST")
+def _only_post() -> HttpError:
+    text = "use POST; GET is allowed only for methods with idempotency_level = NO_SIDE_EFFECTS"
+    return HttpError(405, Status.UNKNOWN, text, (b"allow", b"POST"))
 
 
 def _safe_methods(service: Any) -> set[str]:

@@ -60,7 +60,9 @@ _END: Final = h11.EndOfMessage()
 
 def _response(template: HeaderTemplate, *extra: Field) -> h11.Response:
     status = int(template.fields[0][1])
-    return h11.Response(status_code=status, headers=[*template.fields[1:], *extra], reason=_REASONS.get(status, b""))
+    # Forwarded raw metadata may have spaces at its ends, which h11 rejects.
+    headers = [*template.fields[1:], *((name, value.strip()) for name, value in extra)]
+    return h11.Response(status_code=status, headers=headers, reason=_REASONS.get(status, b""))
 
 
 _plain_response: Final = lru_cache(maxsize=512)(_response)

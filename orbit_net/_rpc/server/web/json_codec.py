@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from functools import lru_cache
 from importlib import import_module
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
@@ -13,9 +13,13 @@ from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.functions import DEPTH
 from orbit_net._rpc.codec.json_reader import from_json
-from orbit_net._rpc.codec.json_writer import to_dict
+from orbit_net._rpc.codec.json_writer import dict_writer
 from orbit_net.errors import DecodeError, EncodeError, MessageTypeError
 from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 
 _SHOWN: Final = 512
 """Characters of a parser's error that go into a status. It may quote the input."""
@@ -40,17 +44,17 @@ class JsonCodec:
 
     def __init__(self, max_elements: int) -> None:
         self._max_elements = max_elements
+        self._writers: dict[Any, Callable[[Any], Any]] = {}
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the JSON of ``message``. Raises :class:`EncodeError`."""
         if not isinstance(message, message_type):
             raise MessageTypeError(message_type.__name__, type(message).__name__)
-        if _is_compilable(message_type):
-            return dump_json(to_dict(message)).encode()
-        try:
-            return dump_json(import_module("google.protobuf.json_format").MessageToDict(message)).encode()
-        except Exception as error:
-            raise EncodeError(f"{message_type.__name__} cannot be encoded as JSON: {error}") from error
+        cls = type(message)
+        write = self._writers.get(cls)
+        if write is None:
+            write = self._writers[cls] = dict_writer(cls) if _is_compilable(message_type) else _google_dict
+        return dump_json(write(message)).encode()
 
     def decode(self, data: bytes, message_type: Any) -> Any:
         """Return the message in ``data``.
@@ -67,6 +71,13 @@ class JsonCodec:
             return _from_google(message_type, text)
         except (DecodeError, UnicodeDecodeError) as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {str(error)[:_SHOWN]}") from error
+
+
+def _google_dict(message: Any) -> Any:
+    try:
+        return import_module("google.protobuf.json_format").MessageToDict(message)
+    except Exception as error:
+        raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error
 
 
 def _from_google(message_type: Any, text: str) -> Any:

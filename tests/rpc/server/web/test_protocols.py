@@ -13,6 +13,7 @@ from orbit_net.client import Channel
 from orbit_net.details import RetryInfo
 from orbit_net.errors import ConfigurationError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
+from orbit_net.observe import CallEnded, observe
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.server import Server, ServerSettings, WebSettings
 from orbit_net.status import Status
@@ -80,7 +81,7 @@ async def test_grpc_with_json_needs_trailers(transport):
         client.scope = {"extensions": {"http.response.trailers": {}}}
         response = await client.post("Write", message(ADA), {"content-type": "application/grpc+json"})
     if transport == "http1":
-        assert (response.status, "needs HTTP/2" in response.json["message"]) == (505, True)
+        assert (response.status, b"needs HTTP/2" in response.body) == (505, True)
     else:
         assert (response.envelopes, response.trailers) == ([(0, ADA)], {"grpc-status": "0"})
 
@@ -101,7 +102,7 @@ async def test_requests_that_reach_no_handler_say_why(transport):
             ("Write", b"{}", {**JSON, "a-bin": "!"}, 400, "not base64"),
         ]:
             response = await client.post(name, body, headers)
-            assert (response.status, text in response.json["message"]) == (status, True), response
+            assert (response.status, text in response.body.decode()) == (status, True), response
         assert (await client.request("POST", "/test.Echo/Unary", JSON, b"{}")).status == 415
     assert not notes.calls
 
@@ -174,6 +175,26 @@ async def test_the_health_endpoint_fails_once_a_drain_starts():
         assert [(await client.request("GET", path)).status for path in ("/ready", "/healthz")] == [200, 404]
         client.server._context.drain.start()
         assert (await client.request("GET", "/ready")).status == 503
+
+
+@each_transport
+async def test_blocking_handlers_are_served_and_observers_see_each_call(transport):
+    class Blocking(Notes):
+        def echo(self, request):
+            return request
+
+        def repeat(self, request):
+            yield from (request, request)
+
+    events = []
+    with observe(events.append):
+        async with web_client(transport, Blocking()) as client:
+            for _ in range(3):  # over HTTP/2, equal requests reuse the first one's dispatch
+                assert (await client.post("Write", ADA)).body == ADA
+            assert (await client.post("Repeat", message(ADA), STREAM)).envelopes == [(0, ADA), (0, ADA), (2, b"{}")]
+            await client.post("Missing")
+    ended = [event.status for event in events if isinstance(event, CallEnded)]
+    assert ended == [Status.OK] * 4 + [Status.UNIMPLEMENTED]
 
 
 async def test_messages_of_google_protobuf_and_handlers_of_a_router():
