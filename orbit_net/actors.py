@@ -1,5 +1,6 @@
-"""Virtual actors: hosting, routing and invocation. The same names as :mod:`orbit_net.messaging`."""
+"""Virtual actors: hosting, routing and invocation. The names of :mod:`orbit_net.messaging`, and the client."""
 
+from orbit_net._cluster.node.cluster_client import ClusterClient, connect
 from orbit_net.messaging import (
     Actor,
     ActorNode,
@@ -25,11 +26,13 @@ __all__ = [
     "ActorRef",
     "ActorServer",
     "ActorSettings",
+    "ClusterClient",
     "CurrentInvocation",
     "Invoke",
     "Link",
     "LinkSettings",
     "OrbitConnectionService",
+    "connect",
     "current_invocation",
     "idempotent",
     "reentrant",

@@ -15,6 +15,7 @@ from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
+from orbit_net._cluster.actors.durable.actor import is_durable
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.homes.service import HomesService
@@ -171,7 +172,13 @@ class OrbitNode(Openable):
         name: str | None = None,
         factory: Callable[[AddressableReference], Any] | None = None,
     ) -> None:
-        """Start hosting actors of a class. See :meth:`ActorServer.register`."""
+        """Start hosting actors of a class. See :meth:`ActorServer.register`.
+
+        Raises :class:`ConfigurationError` for a durable actor if the configuration selects no state store.
+        """
+        if isinstance(actor_class, type) and is_durable(actor_class):
+            self._parts.store.check(actor_class)
+            self._has_durable = True
         self.actors.register(actor_class, name=name, factory=factory)
         self.directory.host(self.actors.actors.addressable_types)
         if self._tasks.opened:

@@ -77,11 +77,14 @@ def new_parts(
     raft, keyspace, machine = _new_raft(config, state_machine, handlers)
     homes = HomeDirectory(config, raft)
     links = LinkSettings(timeout=transport.request_timeout, connect_timeout=transport.connect_timeout)
+    store = NodeStore(config)
     parts = NodeParts(
         config=config,
         directory=directory,
         homes=homes,
-        actors=ActorNode(node_id, directory, settings=links, actors=config.actors, security=security),
+        actors=ActorNode(
+            node_id, directory, settings=links, actors=config.actors, security=security, store=store.store
+        ),
         transactions=TransactionNode(
             node_id,
             homes,
@@ -93,7 +96,7 @@ def new_parts(
         ),
         raft=raft,
         keyspace=keyspace,
-        store=NodeStore(config),
+        store=store,
         metrics=metrics,
         state_machine=machine,
     )

@@ -52,7 +52,10 @@ _SETTINGS: Final = """
 """The timeouts release the locks of a paused node. A plan that was cached for a small table must use the index too."""
 _FROM: Final = "FROM orbit_actors WHERE namespace = :namespace"
 _SELECT: Final = f"SELECT actor, version, fence, data, due {_FROM}"
-_LISTED: Final = "actor = ANY(string_to_array(:actors, ' '))"
+_EACH: Final = "SELECT found.* FROM unnest(string_to_array(:actors, ' ')) AS one, LATERAL ({}) AS found"
+"""One index lookup per actor, in order. For ``actor = ANY(...)`` the planner may read the whole namespace instead."""
+_READ: Final = _EACH.format(f"{_SELECT} AND actor = one LIMIT 1")
+_LOCK: Final = _EACH.format(f"SELECT actor, version, fence {_FROM} AND actor = one FOR UPDATE")
 _PUT: Final = """
     INSERT INTO orbit_actors
     SELECT :namespace, one->>0, (one->>1)::bigint, (one->>2)::bigint, one->>3, (one->>4)::bigint
@@ -143,17 +146,14 @@ class _Session:
         return int.from_bytes(blake2b(f"{namespace} {actor}".encode(), digest_size=8).digest()) >> 1
 
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
-        return _records(self._run(f"{_SELECT} AND {_LISTED}", actors=" ".join(actors)))
+        return _records(self._run(_READ, actors=" ".join(actors)))
 
     def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int]]:
         # A missing row cannot be locked, so an advisory lock stands in for it. All locks are taken in one order.
         missing = sorted(self._lock_id(self._namespace, write.actor) for write in writes if not write.version)
         locks = f"SELECT count(pg_advisory_xact_lock(id)) FROM unnest(ARRAY{missing}::bigint[]) AS id"
         self._script(f"BEGIN; {locks}" if missing else "BEGIN")
-        rows = self._run(
-            f"SELECT actor, version, fence {_FROM} AND {_LISTED} ORDER BY actor FOR UPDATE",
-            actors=" ".join(write.actor for write in writes),
-        )
+        rows = self._run(_LOCK, actors=" ".join(sorted(write.actor for write in writes)))
         return {actor: (version, fence) for actor, version, fence in rows}
 
     def put(self, writes: Sequence[Write]) -> None:

@@ -1,0 +1,187 @@
+"""Invokes actors from a program outside the cluster, through any of its nodes."""
+
+from __future__ import annotations
+
+from secrets import token_hex
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+import anyio
+
+from orbit_net._base.aio.tasks import Openable
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import Timeout, invalid_argument
+from orbit_net._cluster.actors.chain import free
+from orbit_net._cluster.actors.invoker import Invoker
+from orbit_net._cluster.actors.link import Link
+from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.directory.static import StaticNodeResolver
+from orbit_net.errors import OrbitError
+from orbit_net.model import InvocationValue, NodeId
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
+    from orbit_net._cluster.actors.reference import ActorRef
+    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.model import AddressableReference, Invocation, Key
+    from orbit_net.security import ClusterSecurity
+
+Actor = TypeVar("Actor")
+
+_CACHED_OWNERS: Final = 100_000
+_PROBE_PAUSE: Final = 1.0
+"""Seconds between attempts to reach a node that is down."""
+
+
+class _GatewayInvoker(Invoker):
+    """Sends each invocation to one of the given nodes, which forwards it if the actor is elsewhere.
+
+    It prefers the node that last ran the actor, and avoids a node from its first failure until it responds again.
+    """
+
+    def use(self, gateways: Sequence[Link], tasks: TaskOwner) -> None:
+        self._gateways = gateways
+        self._tasks = tasks
+        self._responding: dict[Link, NodeId] = {}
+        self._owners: BoundedDict[AddressableReference, Link] = BoundedDict(_CACHED_OWNERS)
+
+    def start(self) -> None:
+        super().start()
+        for link in self._gateways:
+            self._tasks.start_soon(link.run)
+            self._tasks.start_soon(self._probe, link)
+
+    def stop(self) -> None:
+        super().stop()
+        for link in self._gateways:
+            link.close()
+
+    async def _probe(self, link: Link) -> None:
+        while link not in self._responding:
+            try:
+                self._responding[link] = await link.info(timeout=self.settings.connect_timeout)
+            except OrbitError:
+                await anyio.sleep(_PROBE_PAUSE)
+
+    async def _attempt(
+        self, invocation: Invocation, until: float, idempotent: bool, via: Sequence[NodeId], attempts: int
+    ) -> AwaitedInvocation:
+        reference = invocation.reference
+        link = self._owners.get(reference)
+        if link is None or attempts or link not in self._responding:
+            candidates = list(self._responding) or self._gateways
+            link = candidates[(hash(reference) + attempts) % len(candidates)]
+        # Not as idempotent: the link would resend it to the same node, where the caller's retry can take another.
+        pending = await link.ask(invocation, until=until, attempts=attempts)
+        if isinstance(pending.content, InvocationValue):
+            if self._responding.get(link) != pending.source:
+                link = next((one for one, node in self._responding.items() if node == pending.source), link)
+            self._owners[reference] = link
+        elif pending.error is not None and self._responding.pop(link, None) is not None and self._tasks.running:
+            with free():
+                self._tasks.start_soon(self._probe, link)
+        return pending
+
+
+class _ClientNode(ActorNode):
+    """A node that is no member of the cluster, and hosts nothing."""
+
+    def __init__(self, targets: Sequence[str], *, security: ClusterSecurity | None, **options: Any) -> None:
+        super().__init__(NodeId(token_hex(8), "client"), StaticNodeResolver([]), security=security, **options)
+        channels = self._links.channels
+        gateways = [
+            Link(
+                self.node_id,
+                None,
+                target,
+                settings=self.settings,
+                tls=channels.credentials(target),
+                interceptors=channels.interceptors,
+                timers=self._links.timers,
+            )
+            for target in targets
+        ]
+        self._invoker = invoker = _GatewayInvoker(
+            self.node_id, self._lookup, self._links, self.settings, self._random, self._here, self._deadlocks
+        )
+        invoker.use(gateways, self._tasks)
+
+
+@set_module("orbit_net.actors")
+class ClusterClient(Openable):
+    """A client of a cluster's actors. Get one from :func:`connect`, and use it with ``async with``."""
+
+    def __init__(self, targets: str | Sequence[str], **options: Any) -> None:
+        listed: Any = targets.split(",") if isinstance(targets, str) else targets
+        if not (
+            isinstance(listed, list | tuple) and listed and all(isinstance(one, str) and one.strip() for one in listed)
+        ):
+            raise invalid_argument("targets", targets, "the addresses of nodes, such as 'a:7001,b:7002'")
+        self._node = _ClientNode([target.strip() for target in listed], **options)
+        self._count = len(listed)
+
+    async def open(self) -> Self:
+        """Start connecting in the background. Invocations wait for a connection, until their timeout."""
+        await self._node.open()
+        return self
+
+    async def aclose(self) -> None:
+        """Close the connections. Pending invocations fail."""
+        await self._node.aclose()
+
+    def actor(
+        self,
+        actor_class: type[Actor],
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Actor:
+        """Return a typed proxy of an actor; see :meth:`ActorNode.actor`."""
+        return self._node.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+
+    def ref(
+        self,
+        actor_type: type | str,
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotent: Sequence[str] = (),
+    ) -> ActorRef:
+        """Return a handle that invokes methods by name, for a program without the class; see :meth:`ActorNode.ref`."""
+        return self._node.ref(actor_type, key, timeout=timeout, idempotent=idempotent)
+
+    def __repr__(self) -> str:
+        return f"<ClusterClient of {self._count} nodes>"
+
+
+def connect(
+    targets: str | Sequence[str],
+    *,
+    tls: TlsConfig | None = None,
+    security: ClusterSecurity | None = None,
+    interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+    settings: LinkSettings | None = None,
+) -> ClusterClient:
+    """Return a client that invokes the actors of a cluster. :func:`orbit_net.sync.connect` is the blocking form.
+
+    One reachable node is enough to reach every actor. Listing all of them saves a hop, and survives any failure.
+
+    Args:
+        targets: The addresses of nodes, as a list or separated by commas.
+        tls: TLS settings, with a client certificate if the nodes require one.
+        security: Instead of ``tls``, to prove the cluster's shared secret too.
+        interceptors: Client interceptors for the stream to each node, for example to add a token.
+        settings: Timeouts and limits. ``LinkSettings.timeout`` is the default limit of an invocation.
+
+    Example::
+
+        async with connect("a:7001,b:7002") as cluster:
+            await cluster.actor(Wallet, "ann").deposit(Decimal(5))
+    """
+    return ClusterClient(targets, tls=tls, security=security, interceptors=interceptors, settings=settings)
