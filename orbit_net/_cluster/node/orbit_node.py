@@ -176,7 +176,7 @@ class OrbitNode(Openable):
 
         Raises :class:`ConfigurationError` for a durable actor if the configuration selects no state store.
         """
-        if isinstance(actor_class, type) and is_durable(actor_class):
+        if is_durable(actor_class):
             self._parts.store.check(actor_class)
             self._has_durable = True
         self.actors.register(actor_class, name=name, factory=factory)
