@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import signal
 from pathlib import Path
@@ -176,7 +177,7 @@ class OrbitNode(Openable):
 
         Raises :class:`ConfigurationError` for a durable actor if the configuration selects no state store.
         """
-        if is_durable(actor_class):
+        if inspect.isclass(actor_class) and is_durable(actor_class):
             self._parts.store.check(actor_class)
             self._has_durable = True
         self.actors.register(actor_class, name=name, factory=factory)
