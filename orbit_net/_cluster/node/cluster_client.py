@@ -11,7 +11,6 @@ from orbit_net._base.aio.tasks import Openable
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
-from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.node import ActorNode
@@ -34,8 +33,8 @@ if TYPE_CHECKING:
 Actor = TypeVar("Actor")
 
 _CACHED_OWNERS: Final = 100_000
-_PROBE_PAUSE: Final = 1.0
-"""Seconds between attempts to reach a node that is down."""
+_PROBE_PAUSE: Final = 2.0
+"""Seconds between checks of a node."""
 
 
 class _GatewayInvoker(Invoker):
@@ -62,11 +61,13 @@ class _GatewayInvoker(Invoker):
             link.close()
 
     async def _probe(self, link: Link) -> None:
-        while link not in self._responding:
+        """Keep checking the node: one that is paused or cut off does not close its connection."""
+        while True:
             try:
                 self._responding[link] = await link.info(timeout=self.settings.connect_timeout)
             except OrbitError:
-                await anyio.sleep(_PROBE_PAUSE)
+                self._responding.pop(link, None)
+            await anyio.sleep(_PROBE_PAUSE)
 
     async def _attempt(
         self, invocation: Invocation, until: float, idempotent: bool, via: Sequence[NodeId], attempts: int
@@ -82,9 +83,8 @@ class _GatewayInvoker(Invoker):
             if self._responding.get(link) != pending.source:
                 link = next((one for one, node in self._responding.items() if node == pending.source), link)
             self._owners[reference] = link
-        elif pending.error is not None and self._responding.pop(link, None) is not None and self._tasks.running:
-            with free():
-                self._tasks.start_soon(self._probe, link)
+        elif pending.error is not None:
+            self._responding.pop(link, None)
         return pending
 
 

@@ -6,13 +6,15 @@ import anyio
 import pytest
 
 from orbit_net import sync
-from orbit_net.actors import connect
+from orbit_net._cluster.node import cluster_client
+from orbit_net.actors import LinkSettings, connect
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout
 from orbit_net.node import NodeConfig, NodeSettings, OrbitNode
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import current_call
 from support.etcd_server import free_ports
 from support.settle import until
+from support.state_stores import relay
 
 pytestmark = pytest.mark.anyio
 
@@ -63,6 +65,19 @@ async def test_client_learns_the_owners_and_survives_a_drain():
                 for key in range(8):
                     await cluster.actor(Tally, key).add(1)
         assert all([await cluster.actor(Tally, key).add(1) for key in range(8)])
+
+
+@pytest.mark.slow
+async def test_silent_node_is_avoided_without_a_failed_invocation(monkeypatch):
+    monkeypatch.setattr(cluster_client, "_PROBE_PAUSE", 0.01)
+    async with cluster_of("a") as [node], relay(int(node.address.rpartition(":")[2])) as link:
+        targets = [f"127.0.0.1:{link.port}", node.address]
+        async with connect(targets, settings=LinkSettings(connect_timeout=0.5)) as cluster:
+            responding = cluster._node._invoker._responding
+            await until(lambda: len(responding) == 2)
+            link.at(b"", "stall")
+            await until(lambda: [one.target for one in responding] == [node.address])
+            assert [await cluster.actor(Tally, key).add(1) for key in range(8)] == [1] * 8
 
 
 async def test_unreachable_cluster_is_a_timeout_that_names_the_cause():
