@@ -16,6 +16,7 @@ from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.memory_quota import footprint
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM
 from orbit_net._cluster.actors.wire_message import WireMessage, opened, writer_for
+from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationReason, InvocationValue, Unicast
 
@@ -112,6 +113,8 @@ class StreamPeer:
                 reason = "only cluster members may forward invocations"
                 self._gate.refusal(self._call.peer, reason)
                 return Failure(reason)
+        elif not is_node and isinstance(invocation, DurableInvocation):  # only members may run transactions
+            is_node = self._has_joined(received.source)
         if self._authorizes:
             objection = self._gate.authorize(invocation, self._call.peer)
             if objection is not None:

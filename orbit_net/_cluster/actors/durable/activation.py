@@ -345,7 +345,7 @@ class DurableActivation(InterleavingActivation):
         if header.key and not header.derived:
             fingerprint = self.schema.method(method).fingerprint(method, positional, named)
         self._begin(context, method)
-        result = earlier_outcome(before, header, fingerprint, self.host.now())
+        result = earlier_outcome(before, header, fingerprint)
         document = None
         if result is None:
             result, after = await self._call(context, method, positional, named)
@@ -412,7 +412,7 @@ class DurableActivation(InterleavingActivation):
         document = storage.snapshot.document
         if failure.platform == CONFLICT:
             return failure
-        if header.slot and header.age >= 0:
+        if header.slot and header.repeated:
             document = with_failure(document, header, failure.description, self.host.now())
             return await storage.save(document) or replace(failure, platform=SETTLED)
         if header.key and not storage.trusted:

@@ -98,15 +98,15 @@ class Receipts:
         entry = self._entries.get(name)
         return None if entry is None else entry[0]
 
-    def added(self, name: str, receipt: Receipt, *, limit: int, retention: int) -> Receipts:
-        """Return the table with a receipt, and without those that are too old or too many."""
+    def added(self, name: str, receipt: Receipt, *, limit: int, expired: int) -> Receipts:
+        """Return the table with a receipt, and without those up to the time ``expired`` or beyond ``limit``."""
         entries, forgotten, text = dict(self._entries), self.forgotten, write_json({name: receipt})[1:-1]
         size = self._size + len(text) - len(entries.pop(name, (None, ""))[1])
         entries[name] = receipt, text
         while len(entries) > 1:
             oldest = next(iter(entries))
             at = entries[oldest][0].at
-            if len(entries) <= limit and size <= _MAX_RECEIPT_TEXT and at > receipt.at - retention:
+            if len(entries) <= limit and size <= _MAX_RECEIPT_TEXT and at > expired:
                 break
             size -= len(entries.pop(oldest)[1])
             forgotten = max(forgotten, at)

@@ -2,6 +2,9 @@
 
 The runtime's own retries use *slots*, as NFSv4.1 sessions do (RFC 8881 §2.10.6). A caller uses a slot for one call at a
 time, with a growing sequence number, so an actor keeps one receipt per concurrent caller and not one per call.
+
+A slot's receipt has the time of the call on the caller's clock, and the actor keeps the latest such time that it has
+dropped. A repeated call with a later time therefore has not been applied, however wrong any clock is.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._cluster.actors.durable.document import MAX_RESULT, Document, Receipt
+from orbit_net._cluster.actors.durable.document import MAX_RESULT, Document, Receipt, Receipts
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT, SETTLED
 from orbit_net.model import InvocationFailure, InvocationValue
@@ -25,8 +28,6 @@ _KEYS: Final = 1_000
 _KEY_RETENTION: Final = 24 * 3_600_000
 _SLOTS: Final = 256
 _SLOT_RETENTION: Final = 120_000
-_CLOCK_SKEW: Final = 30_000
-"""Milliseconds by which the clocks of two nodes may differ."""
 
 
 class Header(NamedTuple):
@@ -35,7 +36,8 @@ class Header(NamedTuple):
     Attributes:
         slot: The caller's retry slot; empty if the call is not retried.
         sequence: The number of this call in its slot.
-        age: Milliseconds since the first attempt, or -1 if this is the first.
+        sent: When the first attempt was sent, in milliseconds since the epoch on the caller's clock.
+        repeated: Whether an earlier attempt may exist.
         key: The idempotency key, or empty.
         derived: Whether the keys derive from those of the calling turn.
         transaction: The ID of the transaction to join, or empty.
@@ -46,7 +48,8 @@ class Header(NamedTuple):
 
     slot: str = ""
     sequence: int = 0
-    age: int = -1
+    sent: int = 0
+    repeated: bool = False
     key: str = ""
     derived: bool = False
     transaction: str = ""
@@ -56,7 +59,7 @@ class Header(NamedTuple):
 
     def text(self) -> str:
         """Return the wire form."""
-        return write_json(self[:2] if self[2:] == NO_HEADER[2:] else self)
+        return write_json(self[:3] if self[3:] == NO_HEADER[3:] else self)
 
 
 NO_HEADER: Final = Header()
@@ -69,14 +72,12 @@ def read_header(text: str) -> Header:
     if not isinstance(items, list):
         raise ValueError("it is not an array")
     for item, kind in zip(items, _TYPES, strict=False):
-        if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not -1 <= item < 1 << 63):
+        if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not 0 <= item < 1 << 63):
             raise ValueError("an item has the wrong type or size")
     return Header(*items[: len(_TYPES)])
 
 
-def earlier_outcome(
-    document: Document, header: Header, fingerprint: str, now: int
-) -> InvocationValue | InvocationFailure | None:
+def earlier_outcome(document: Document, header: Header, fingerprint: str) -> InvocationValue | InvocationFailure | None:
     """Return the response to a call that must not run (again), or None."""
     receipt = document.keys.get(header.key) if header.key else None
     if receipt is not None and receipt.request != fingerprint:
@@ -89,8 +90,7 @@ def earlier_outcome(
         if sequence < header.sequence:
             receipt = None
     if receipt is None:
-        forgotten = (document.keys if header.key else document.slots).forgotten
-        if header.age >= 0 and forgotten and forgotten >= now - header.age - _CLOCK_SKEW:
+        if header.repeated and header.sent <= document.slots.forgotten:
             return refusal("an earlier attempt may have been applied, and its receipt was dropped", SAVE_IN_DOUBT)
         return None
     if receipt.failure is not None:
@@ -107,18 +107,22 @@ def with_success(
 
     A repeated call is recorded even if it changed nothing: that prevents its first attempt from being saved later.
     """
-    if not (changed or (header.slot and header.age >= 0) or (header.key and not header.derived)):
+    if not (changed or header.repeated or (header.key and not header.derived)):
         return None
     kept = result if len(result) <= MAX_RESULT else None
     state, reminders, keys, slots = document
     if header.key:
-        keys = keys.added(header.key, Receipt(now, fingerprint, kept), limit=_KEYS, retention=_KEY_RETENTION)
+        keys = keys.added(header.key, Receipt(now, fingerprint, kept), limit=_KEYS, expired=now - _KEY_RETENTION)
     if header.slot:
-        slots = slots.added(header.slot, Receipt(now, header.sequence, kept), limit=_SLOTS, retention=_SLOT_RETENTION)
+        slots = _with_slot(slots, header, kept, None, now)
     return Document(state, reminders, keys, slots)
 
 
 def with_failure(document: Document, header: Header, reason: str, now: int) -> Document:
     """Return the document that makes the failure of a repeated call final for all its attempts."""
-    receipt = Receipt(now, header.sequence, None, reason)
-    return document._replace(slots=document.slots.added(header.slot, receipt, limit=_SLOTS, retention=_SLOT_RETENTION))
+    return document._replace(slots=_with_slot(document.slots, header, None, reason, now))
+
+
+def _with_slot(slots: Receipts, header: Header, result: str | None, failure: str | None, now: int) -> Receipts:
+    receipt = Receipt(header.sent, header.sequence, result, failure)
+    return slots.added(header.slot, receipt, limit=_SLOTS, expired=now - _SLOT_RETENTION)

@@ -19,8 +19,8 @@ from orbit_net._cluster.actors.durable.document import reference_of
 from orbit_net._cluster.actors.durable.header import RELEASE
 from orbit_net._cluster.actors.durable.reminders import ReminderPoller
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
+from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net.errors import ConfigurationError, OrbitError
-from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.state.store import StateStore
     from orbit_net._rpc.transport.timers import Timers
-    from orbit_net.model import AddressableReference
+    from orbit_net.model import AddressableReference, Invocation
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -135,7 +135,8 @@ class Host:
             for entry in transaction.entries.values():
                 if entry.lock:
                     arguments = write_json([entry.lock, entry.turns, outcomes.get(entry.actor, NOT_COMMITTED)])
-                    self.start_soon(self._release, Invocation(reference_of(entry.actor), RELEASE, arguments))
+                    reference = reference_of(entry.actor)
+                    self.start_soon(self._release, DurableInvocation(reference, RELEASE, arguments, header="[]"))
 
     async def _release(self, invocation: Invocation) -> None:
         with suppress(OrbitError):

@@ -100,15 +100,15 @@ class DurableSender:
             return await self._retried(invocation, header, seconds, via)
         index, slot, sequence = host.take_slot(reference)
         try:
-            return await self._retried(invocation, Header(slot, sequence, -1, self._key), seconds, via)
+            return await self._retried(invocation, Header(slot, sequence, host.now(), key=self._key), seconds, via)
         finally:
             host.free_slot(reference, index)
 
     async def _retried(self, invocation: Invocation, header: Header, timeout: float, via: Sequence[NodeId]) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        node, started, age, attempts = self._host.node, anyio.current_time(), max(header.age, 0), 0
-        deadline = min(started + timeout, inherited_deadline.get() or inf)
-        in_doubt = header.age >= 0  # an earlier attempt of the calling turn may have made this call
+        node, attempts = self._host.node, 0
+        deadline = min(anyio.current_time() + timeout, inherited_deadline.get() or inf)
+        in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         while True:
             try:
                 return await node.invoke(DurableInvocation.of(invocation, header.text()), timeout=timeout, via=via)
@@ -126,7 +126,7 @@ class DurableSender:
                     raise
                 in_doubt = in_doubt or lost
             await anyio.sleep(delay)
-            header = header._replace(age=age + int((anyio.current_time() - started) * 1_000))
+            header = header._replace(repeated=True)
 
     async def _join(
         self, transaction: Transaction, invocation: Invocation, timeout: float, via: Sequence[NodeId]

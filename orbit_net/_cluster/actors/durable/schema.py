@@ -9,10 +9,18 @@ from hashlib import blake2b
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters
 from orbit_net._cluster.actors.durable.actor import TRANSACTIONAL, state_type_of
-from orbit_net._cluster.actors.durable.values import Converter, Converters, Mismatch, hints_of, is_message, within
+from orbit_net._cluster.actors.durable.values import (
+    Converter,
+    Converters,
+    Mismatch,
+    hints_of,
+    is_message,
+    stored_json,
+    within,
+)
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -21,14 +29,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.actor import Actor
 
 _CACHED: Final = "__orbit_schema__"
-
-
-def stored_json(value: Any) -> str:
-    """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
-    try:
-        return write_json([[[value]]])[3:-3]
-    except ValueError as error:
-        raise Mismatch(str(error)) from None
 
 
 class MethodSchema:

@@ -11,7 +11,7 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.chain import WaitChain
 from orbit_net._cluster.actors.durable.document import Document, Reminder, id_of
 from orbit_net._cluster.actors.durable.header import NO_HEADER, Header
-from orbit_net._cluster.actors.durable.values import Mismatch
+from orbit_net._cluster.actors.durable.values import Mismatch, stored_json
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -97,8 +97,6 @@ class TurnContext(WaitChain):
         return document
 
     def _arguments(self, method: str, arguments: Sequence[Any]) -> str:
-        from orbit_net._cluster.actors.durable.schema import stored_json  # noqa: PLC0415 - it imports this module
-
         schema = self.activation.schema.method(method)
         try:
             schema.parameters.check(arguments, {})
@@ -141,4 +139,5 @@ class TurnContext(WaitChain):
         def derive(name: str) -> str:
             return blake2b(repr((name, id_of(self.reference), method, number)).encode(), digest_size=12).hexdigest()
 
-        return Header(derive(header.slot), header.sequence, header.age, header.key and derive(header.key), derived=True)
+        key = header.key and derive(header.key)
+        return Header(derive(header.slot), header.sequence, header.sent, header.repeated, key, derived=True)

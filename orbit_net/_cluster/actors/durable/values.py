@@ -67,6 +67,14 @@ def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
         raise Mismatch("the value is circular, or nested too deeply", step) from None
 
 
+def stored_json(value: Any) -> str:
+    """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
+    try:
+        return write_json([[[value]]])[3:-3]
+    except ValueError as error:
+        raise Mismatch(str(error)) from None
+
+
 def _unexpected(expected: str, value: Any) -> Mismatch:
     return Mismatch(f"expected {expected}, got {'None' if value is None else type(value).__name__}")
 

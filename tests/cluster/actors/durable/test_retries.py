@@ -8,10 +8,13 @@ import pytest
 
 from orbit_net._cluster.actors.durable.document import Document
 from orbit_net._cluster.actors.durable.header import Header, earlier_outcome, with_failure, with_success
+from orbit_net._cluster.actors.fast_codec import read_short, written_short
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
+from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed, SaveInDoubt
-from orbit_net.model import InvocationValue
+from orbit_net.model import AddressableReference, InvocationValue, Message, MessageConverter, key_of
+from orbit_net.proto.orbit.shared import MessageProto
 from support.wallets import ScriptedStore, Wallet, nodes
 
 pytestmark = pytest.mark.anyio
@@ -107,19 +110,33 @@ def saved(document, header, result="1"):
 
 
 def test_slot_replays_its_last_call_and_rejects_older_ones():
-    document = saved(Document(), Header("a", 5))
-    assert earlier_outcome(document, Header("a", 5, 10), "", NOW) == InvocationValue("1")
-    assert earlier_outcome(document, Header("a", 6, 10), "", NOW) is None
-    assert earlier_outcome(document, Header("a", 4), "", NOW).platform == SAVE_IN_DOUBT
-    failed = with_failure(document, Header("a", 6, 10), "no", NOW)
-    assert earlier_outcome(failed, Header("a", 6), "", NOW).description == "no"
+    document = saved(Document(), Header("a", 5, NOW))
+    assert earlier_outcome(document, Header("a", 5, NOW, repeated=True), "") == InvocationValue("1")
+    assert earlier_outcome(document, Header("a", 6, NOW, repeated=True), "") is None
+    assert earlier_outcome(document, Header("a", 4, NOW), "").platform == SAVE_IN_DOUBT
+    failed = with_failure(document, Header("a", 6, NOW, repeated=True), "no", NOW)
+    assert earlier_outcome(failed, Header("a", 6, NOW), "").description == "no"
 
 
 def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
     document = Document()
     for number in range(257):
-        document = saved(document, Header(str(number), 1))
-    assert earlier_outcome(document, Header("0", 1, 10), "", NOW).platform == SAVE_IN_DOUBT
-    assert earlier_outcome(document, Header("new", 1), "", NOW) is None
-    large = saved(Document(), Header("a", 1), "1" * 20_000)
-    assert "too large" in earlier_outcome(large, Header("a", 1, 10), "", NOW).description
+        document = saved(document, Header(str(number), 1, NOW))
+    assert earlier_outcome(document, Header("0", 1, NOW, repeated=True), "").platform == SAVE_IN_DOUBT
+    assert earlier_outcome(document, Header("new", 1, NOW), "") is None
+    large = saved(Document(), Header("a", 1, NOW), "1" * 20_000)
+    assert "too large" in earlier_outcome(large, Header("a", 1, NOW, repeated=True), "").description
+
+
+def test_clock_step_of_the_actor_cannot_make_a_retry_apply_twice():
+    document = with_success(saved(Document(), Header("a", 1, NOW)), Header("b", 1, NOW), "", "1", 2 * NOW, changed=True)
+    assert earlier_outcome(document, Header("a", 1, NOW, repeated=True), "").platform == SAVE_IN_DOUBT
+    assert earlier_outcome(document, Header("c", 1, NOW + 1, repeated=True), "") is None
+
+
+@pytest.mark.parametrize("header", ["[1]", "é" * 200])
+def test_header_is_the_same_in_the_fast_and_the_general_codec(header):
+    invocation = DurableInvocation(AddressableReference("A", key_of("a")), "m", header=header)
+    data = written_short(1, invocation, None, None, 0, 0, 0, "")
+    assert data == bytes(MessageConverter.to_proto(Message(1, invocation)))
+    assert read_short(data)[1] == MessageConverter.from_proto(MessageProto.parse(data)).content == invocation

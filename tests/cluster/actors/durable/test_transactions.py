@@ -11,7 +11,7 @@ from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, TransactionAborted
-from orbit_net.model import AddressableReference, key_of
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeInfo, key_of
 from support.wallets import ScriptedStore, Wallet, nodes
 
 pytestmark = pytest.mark.anyio
@@ -165,3 +165,13 @@ async def test_client_cannot_act_as_the_root_of_a_transaction(virtual_time):
             )
         with pytest.raises(InvocationFailed, match="invalid header"):
             await both.client.invoke(DurableInvocation(reference, "balance", header="[1]"))
+
+
+async def test_peer_that_joins_after_connecting_may_run_transactions(virtual_time):
+    call = DurableInvocation(
+        AddressableReference("Wallet", key_of("ann")), "balance", header=Header(transaction="t").text()
+    )
+    async with nodes() as both:
+        await both.client.actor(Wallet, "ann").balance()
+        both.host.directory.add(NodeInfo(both.client.node_id, "client", 1, NodeCapabilities(())))
+        assert "Wallet/ann" in await both.client.invoke(call, timeout=1)
