@@ -64,6 +64,10 @@ class Wallet(Actor[Purse]):
         await self.actor(Wallet, to).deposit(amount)
         await self.deposit(-amount, pause)
 
+    async def promise(self, amount: Decimal) -> None:
+        """Deposit in a minute."""
+        self.set_reminder("promise", self.deposit, amount, after=60)
+
     async def close(self) -> None:
         """Delete the state, and deactivate."""
         self.delete_state()

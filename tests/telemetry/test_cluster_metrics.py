@@ -2,7 +2,9 @@
 
 import time
 from dataclasses import replace
+from decimal import Decimal
 
+import anyio
 import pytest
 
 from orbit_net.errors import InvocationFailed, TransactionAborted
@@ -16,6 +18,7 @@ from support.counted import counted
 from support.raftmembers import CONFIG, running
 from support.settle import until
 from support.txnet import account, bank, transfer
+from support.wallets import Wallet
 
 pytestmark = pytest.mark.anyio
 
@@ -56,6 +59,14 @@ async def test_actors_that_live_elsewhere():
             await caller.ref("Ledger", key).invoke("add", 1)
     assert counted(metrics, "orbit.invocation.reroutes") == {("Ledger",): 1}
     assert counted(metrics, "orbit.directory.corrections") == {("Ledger",): 1}
+
+
+async def test_saves_and_reminders_are_counted(actor_cluster):
+    with Metrics() as metrics:
+        await (await actor_cluster(Wallet)).actor(Wallet).promise(Decimal(1))
+        await anyio.sleep(61)
+    assert numbers(metrics, "orbit.state.save.duration") == {("Wallet", "saved"): 2}
+    assert numbers(metrics, "orbit.reminder.delay") == {("Wallet", "deposit", "value"): 1}
 
 
 async def test_transactions():

@@ -1,6 +1,7 @@
 """Spans of invocations, transactions and commands of Raft."""
 
 from collections import Counter
+from decimal import Decimal
 from typing import ClassVar
 
 import anyio
@@ -18,6 +19,7 @@ from support.settle import until
 from support.traced import named, parents, recorded
 from support.txlogs import Gate, kept
 from support.txnet import account, bank, transfer
+from support.wallets import Wallet
 
 pytestmark = pytest.mark.anyio
 
@@ -87,6 +89,16 @@ async def test_an_invocation_that_is_asked_again():
     assert event.name == "Asked again"
     assert event.attributes["attempts"] >= 1
     assert "n1" in event.attributes["reason"]
+
+
+async def test_saves_and_reminders_have_spans_under_their_turn(actor_cluster):
+    with recorded() as (_, finished):
+        await (await actor_cluster(Wallet)).actor(Wallet).promise(Decimal(1))
+        await anyio.sleep(61)
+    spans = finished()
+    saves = [parents(spans, span)[1] for span in spans if span.name == "Save.Wallet"]
+    assert saves == ["Run.Wallet.promise", "Run.Wallet._orbit_remind"]
+    assert named(spans, "Remind.Wallet.deposit").attributes["orbit.reminder"] == "promise"
 
 
 async def test_no_trace():

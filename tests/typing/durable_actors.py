@@ -1,0 +1,35 @@
+"""What mypy and pyright must make of durable actors (``make types``); never run."""
+
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import assert_type
+
+from orbit_net.actors import Actor, ActorNode, reentrant, transactional
+
+
+@dataclass
+class Purse:
+    balance: Decimal = Decimal(0)
+
+
+class Wallet(Actor[Purse]):
+    @reentrant
+    async def balance(self) -> Decimal:
+        assert_type(self.state, Purse)
+        return self.state.balance
+
+    @transactional
+    async def copy(self, other: str) -> None:
+        self.state = Purse(await self.actor(Wallet, other).balance())
+        self.set_reminder("again", self.copy, other, after=60)
+
+
+class Stateless(Actor):
+    async def ping(self) -> None: ...
+
+
+async def call(node: ActorNode) -> None:
+    wallet = node.actor(Wallet, "ann", idempotency_key="k")
+    assert_type(await wallet.balance(), Decimal)
+    await wallet.copy(5)  # type: ignore[arg-type]
+    await node.actor(Stateless).ping()
