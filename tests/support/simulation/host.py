@@ -110,7 +110,7 @@ class Host:
         for generator in list(loop._asyncgens):  # what closes the task that waits for one does not close what it awaits
             with suppress(BaseException):
                 generator.ag_await.close()
-        for task in sorted(asyncio.all_tasks(loop), key=hash):
+        for task in _tasks_of(loop):
             task._log_destroy_pending = False
             _task_states.pop(task, None)  # its scope holds the task, so it would stay for ever
             with warnings.catch_warnings():  # that it was never awaited, if it had not begun
@@ -177,3 +177,11 @@ class Host:
 
     def __repr__(self):
         return f"<Host {self.name}, {'up' if self.up else 'down'}, life {self.lives}>"
+
+
+def _tasks_of(loop):
+    """Yield the tasks of a loop in a fixed order, and then those that were started meanwhile."""
+    seen = set()
+    while tasks := sorted(asyncio.all_tasks(loop) - seen, key=hash):
+        seen.update(tasks)
+        yield from tasks

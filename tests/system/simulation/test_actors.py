@@ -8,6 +8,7 @@ import pytest
 from support.chance import fix_chance
 from support.simulation import Broken
 from support.simulation.actors.bugs import BUGS, STATIC
+from support.simulation.actors.durable.bugs import DURABLE_BUGS, UNFENCED
 from support.simulation.actors.run import run, simulate
 from support.simulation.runs import assert_repeated, assert_seen
 
@@ -79,3 +80,25 @@ def test_every_planted_bug_is_seen(monkeypatch, name):
     """At the seed that the page names, or at one of the next."""
     BUGS[name].plant(monkeypatch)
     assert_seen(partial(simulate, static=BUGS[name].variant == STATIC), BUGS[name])
+
+
+@pytest.mark.slow
+def test_durable_actors_apply_each_acknowledged_operation_once():
+    counts = simulate(1, 15, durable=True).count()
+    assert counts["answered"] > 50
+    assert min(counts["transactions"], counts["reminders"]) > 5
+
+
+@pytest.mark.slow
+def test_unfenced_save_is_found(monkeypatch):
+    DURABLE_BUGS[UNFENCED].plant(monkeypatch)
+    with pytest.raises(Broken):
+        simulate(DURABLE_BUGS[UNFENCED].seed, durable=True)
+
+
+@pytest.mark.stress
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", DURABLE_BUGS)
+def test_every_injected_bug_of_durable_actors_is_found(monkeypatch, name):
+    DURABLE_BUGS[name].plant(monkeypatch)
+    assert_seen(partial(simulate, durable=True), DURABLE_BUGS[name])

@@ -23,24 +23,31 @@ _REST = 15.0
 class Cluster:
     """``members`` by name: those that host actors, and ``z``, which only asks. A context manager, as its world is."""
 
+    member_class, clients_class, troubles_class = Member, Clients, Troubles
+
     def __init__(self, seed, variant=None, *, static=False):
         self.world = world = World(seed)
         self.variant = variant = variant or Variant.of(world.random, static=static)
         world.network.conditions = variant.network
         self.calm = False
-        self.ledger = Ledger(self)
-        self.database = Database(world, self.ledger.check_kept)
+        self._set_up_storage()
         self.etcd = None
         if not variant.static:
             self.etcd = Etcd(self._host("etcd", 1 + variant.drift))
             self.etcd.boot()
         names = [*"abcdefg"[: variant.nodes], "z"]
-        self.members = {name: Member(self, self._host(name, 1 - variant.drift), hosts=name != "z") for name in names}
+        self.members = {
+            name: self.member_class(self, self._host(name, 1 - variant.drift), hosts=name != "z") for name in names
+        }
         for member in self.members.values():
             member.boot()
-        self.clients = Clients(self, 0.1)
-        self.troubles = Troubles(self)
+        self.clients = self.clients_class(self, 0.1)
+        self.troubles = self.troubles_class(self)
         world.watch = self.troubles.look
+
+    def _set_up_storage(self):
+        self.ledger = Ledger(self)
+        self.database = Database(self.world, self.ledger.check_kept)
 
     def _host(self, name, rate=1.0):
         return self.world.host(name, clock=Clock(self.world.random.uniform(0, 1e6), rate))
@@ -72,4 +79,7 @@ class Cluster:
                 self.troubles.revive(host)
             world.run(world.now + _REST)
         self.calm = True
+        self._check()
+
+    def _check(self):
         Calm(self).check()

@@ -21,13 +21,15 @@ __all__ = ["Member"]
 class Member:
     """``node`` is that of the present life, or of the last. One that does not ``host`` only asks."""
 
+    types = ("Account",)
+
     def __init__(self, cluster, host, *, hosts):
         self.cluster = cluster
         self.host = host
         self.node = None
         self.stop = None
         """Set it for an end in good order."""
-        self.info = NodeInfo(NodeId(host.name), host.name, 1, NodeCapabilities(("Account",) if hosts else ()))
+        self.info = NodeInfo(NodeId(host.name), host.name, 1, NodeCapabilities(self.types if hosts else ()))
         self._open = False
 
     @property
@@ -46,6 +48,9 @@ class Member:
             return nullcontext(StaticNodeResolver([one.info for one in cluster.members.values()], local=self.info.id))
         return EtcdNodeResolver(Etcd.addresses, settings=cluster.variant.etcd, connector=connect)
 
+    def _register(self, node):
+        node.register(Account, factory=partial(Account, self))
+
     async def _live(self):
         variant, network = self.cluster.variant, self.cluster.world.network
         self.stop = anyio.Event()
@@ -55,7 +60,7 @@ class Member:
                 node = self.node = ActorNode(
                     NodeId(self.host.name), directory, settings=variant.links, actors=variant.actors, connector=connect
                 )
-                node.register(Account, factory=partial(Account, self))
+                self._register(node)
                 async with node, Server([node.service]) as server:
                     network.serve(self.host, f"{self.host.name}:1", server.serve_stream)
                     if not variant.static:

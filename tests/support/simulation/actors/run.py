@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from support.simulation.actors.cluster import Cluster
+from support.simulation.actors.durable.cluster import DurableCluster
 from support.simulation.runs import command, retold, run_seeds
 
 __all__ = ["main", "run", "simulate"]
@@ -12,10 +13,16 @@ __all__ = ["main", "run", "simulate"]
 SECONDS = 30.0
 """Of bad luck in one run, which is one seed; then the next seed begins with new nodes."""
 
+_DURABLE = (
+    "durable: {answered:,} operations acknowledged, {failed:,} failed; {commits:,} commits, {transactions:,} of "
+    "several actors, {rejected:,} rejected; {reminders:,} reminders; each acknowledged operation applied once"
+)
 
-def simulate(seed, seconds=SECONDS, *, static=False):
+
+def simulate(seed, seconds=SECONDS, *, static=False, durable=False):
     """Run one cluster and return it; raises what breaks, with the end of the story and how to repeat it."""
-    with Cluster(seed, static=static) as cluster, retold(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"):
+    kind = DurableCluster if durable else Cluster
+    with kind(seed, static=static) as cluster, retold(cluster.world, f"replay: make sim-actors SEED={seed} RUNS=1"):
         cluster.run(seconds)
         return cluster
 
@@ -31,7 +38,8 @@ def _count(cluster):
 
 
 def run(seed, runs, say=print):
-    """Run ``runs`` seeds from ``seed`` on with etcd, then with a static directory; return whether all held."""
+    """Run ``runs`` seeds from ``seed`` on with etcd, then with a static directory, then a third of them with durable
+    actors; return whether all held."""
     summary = (
         "{answered:,} invocations answered, {failed:,} failed; {turns:,} turns in {activations:,} activations, "
         "never two at once; nothing lost, and nothing run twice"
@@ -39,7 +47,7 @@ def run(seed, runs, say=print):
     return all(
         run_seeds(partial(simulate, static=static), _count, f"{name}: {summary}", seed, runs, say)
         for name, static in (("etcd", False), ("static", True))
-    )
+    ) and run_seeds(partial(simulate, durable=True), DurableCluster.count, _DURABLE, seed, -(-runs // 3), say)
 
 
 def main(arguments=None):

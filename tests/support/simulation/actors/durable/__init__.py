@@ -1,0 +1,1 @@
+"""The actor simulation with durable actors: wallets, a store that fails, and a ledger."""

@@ -1,0 +1,43 @@
+"""Bugs to inject into durable actors, which the simulation must find."""
+
+from __future__ import annotations
+
+from orbit_net._cluster.actors.durable.activation import DurableActivation
+from orbit_net._cluster.actors.durable.reference import DurableSender
+from orbit_net._cluster.actors.durable.storage import Storage
+from orbit_net._cluster.actors.durable.transaction import Transaction
+from orbit_net._cluster.actors.durable.turn_context import TurnContext
+from orbit_net._cluster.state.memory import MemoryStore
+from support.mutation import Bug
+
+__all__ = ["DURABLE_BUGS", "UNFENCED"]
+
+UNFENCED = "a save is guarded by neither version nor fencing token"
+
+DURABLE_BUGS = {
+    UNFENCED: Bug(
+        MemoryStore,
+        "apply",
+        "    stored = [",
+        "    writes = [one._replace(version=old.version, fence=max(one.fence, old.fence)) "
+        "if (old := self.records.get(one.actor)) else one for one in writes]\n    stored = [",
+    ),
+    "a participant trusts its record after its lock has expired": Bug(
+        DurableActivation, "_unlock", "self._storage.distrust()", "pass", seed=2
+    ),
+    "a re-entrant read ignores the lock": Bug(
+        DurableActivation, "_interleaved_result", "and self._lock is None", "", seed=3
+    ),
+    "an unknown outcome is reported as a failure": Bug(Storage, "_commit", "SAVE_IN_DOUBT", "SAVE_FAILED"),
+    "a transaction commits after a failed call": Bug(Transaction, "verdict", "return self.failure", "return result"),
+    "a failed turn keeps its state object": Bug(
+        TurnContext, "state", "activation.cached, None", "(activation.cached,) * 2"
+    ),
+    "a retry has a new sequence number": Bug(
+        DurableSender, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2
+    ),
+    "nested calls of a retried turn have new keys": Bug(
+        TurnContext, "derived_header", "if not header.slot:", "if True:", seed=11
+    ),
+    "a reminder is not indexed": Bug(Storage, "entry", "document.due)", "None)"),
+}
