@@ -60,6 +60,16 @@ def _request(scope: Message) -> Request:
     return Request(scope["method"].encode(), target, headers, len(target) + list_size(headers))
 
 
+class _Uncorked:
+    """The writer of an ASGI request, which has nothing to batch."""
+
+    def cork(self) -> None:
+        pass
+
+    def uncork(self) -> None:
+        pass
+
+
 class AsgiExchange(BufferedExchange):
     """One ASGI request. The handler runs in the ASGI server's task, and so sees the middleware's context variables.
 
@@ -67,10 +77,11 @@ class AsgiExchange(BufferedExchange):
     sends what the handler produces before it ends.
     """
 
+    writer = _Uncorked()
+
     def __init__(self, scope: Message, receive: Receive, send: Send, tasks: TaskOwner, counters: Counters) -> None:
         client = scope.get("client")
         super().__init__(_request(scope), Peer((str(client[0]), int(client[1])) if client else None), counters)
-        self.writer = self
         self.has_trailers = "http.response.trailers" in (scope.get("extensions") or ())
         self._receive = receive
         self._send = send
@@ -99,7 +110,9 @@ class AsgiExchange(BufferedExchange):
                 if 0 < (self.request.content_length or 0) <= _SMALL:
                     await self._read_once()
                 if not call.cancelled:
-                    await in_steps(call.run(), self.cork, self.uncork, partial(self._step, copy_context()))
+                    await in_steps(
+                        call.run(), self.writer.cork, self.writer.uncork, partial(self._step, copy_context())
+                    )
         finally:
             self._waiting = False
             call.scope = None
@@ -124,11 +137,6 @@ class AsgiExchange(BufferedExchange):
         self._helpers.append(scope := anyio.CancelScope())
         self._tasks.start_soon(work, scope)
         return True
-
-    def cork(self) -> None:
-        """Do nothing: the ASGI server batches writes."""
-
-    uncork = cork
 
     def drain(self) -> None:
         """Do nothing: the ASGI server owns the connection."""
