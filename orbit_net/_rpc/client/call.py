@@ -51,6 +51,8 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
+_OK: Final = Status.OK  # hot path: on Python 3.11, looking a member up on its enum costs more than a function call
+
 _log = logging.getLogger("orbit_net.client")
 
 _GRACE: Final = 1.0
@@ -359,7 +361,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             if stream.failure is None and not stream.ended:
                 return stream
             if not await self._call.retry(stream):
-                if stream.failure is None and self._outcome(stream).status is Status.OK:
+                if stream.failure is None and self._outcome(stream).status is _OK:
                     if self._call.closed:
                         raise RpcError(CLOSED.status, CLOSED.message)
                     return None
@@ -546,7 +548,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         """Return the outcome of a stream that the server has ended."""
         outcome = outcome_of(stream.trailers, stream.headers)
         # A response cardinality violation is UNIMPLEMENTED (gRPC's statuscodes.md).
-        if outcome.status is Status.OK and not self._server_streaming and not self._received and not stream.inbox:
+        if outcome.status is _OK and not self._server_streaming and not self._received and not stream.inbox:
             return Outcome(Status.UNIMPLEMENTED, "a unary call ended with OK and without a message")
         return outcome
 
@@ -556,7 +558,7 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             raise self._call.error(stream.failure)
         outcome = self._outcome(stream)
         self._call.deliver(outcome)
-        if outcome.status is not Status.OK:
+        if outcome.status is not _OK:
             trailers = self.trailing_metadata
             details = self._context.events.decode_details(outcome)
             unpack = _unpack if isinstance(details, bytes) else None

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
+UNARY_UNARY: Final = Cardinality.UNARY_UNARY
+
 
 @set_module("orbit_net.sync")
 class CallInfo:
@@ -361,7 +363,7 @@ class Stub:
         request_type: type[Any] | None = None,
         **options: Unpack[CallOptions],
     ) -> UnaryCall[Reply]:
-        call = self._call(path, Cardinality.UNARY_UNARY, request_type or type(request), reply_type, options)
+        call = self._call(path, UNARY_UNARY, request_type or type(request), reply_type, options)
         return UnaryCall(call, reply_to(call, request))
 
     def _unary_stream(

@@ -15,7 +15,7 @@ Source: RFC 9113; gRPC over HTTP/2. Push, priorities and upgrade are not support
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
@@ -35,7 +35,7 @@ from orbit_net._rpc.http2.hpack import HeaderDecoder, HeaderTemplate, list_size
 from orbit_net._rpc.http2.receiver import ControlFrames, Receiver
 from orbit_net._rpc.http2.settings import WireSettings
 from orbit_net._rpc.http2.state import ConnectionState
-from orbit_net._rpc.http2.stream import END, Input, Phase
+from orbit_net._rpc.http2.stream import DONE, END, ON_DATA, ON_DATA_END, ON_HEADERS, ON_HEADERS_END, OPEN
 from orbit_net.errors import LocalProtocolError, RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -162,7 +162,8 @@ class Connection:
         state = self.state
         if not state.can_open:
             raise LocalProtocolError("cannot open a stream: the HTTP/2 connection accepts no new streams now")
-        self._check_list_size(template, (*extra, *early))
+        if extra or early:
+            self._check_list_size(template, (*extra, *early))
         stream = state.add_stream(state.next_stream_id)
         state.next_stream_id += 2
         self.guard.call_opened()
@@ -171,8 +172,9 @@ class Connection:
 
     def send_headers(self, stream_id: int, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
         """Send the headers of a response."""
-        stream = self._stream(stream_id)
-        self._check_list_size(template, extra)
+        stream = self.streams.get(stream_id) or _closed(stream_id)
+        if extra:
+            self._check_list_size(template, extra)
         self._send_headers(stream, template, extra)
 
     def send_message(self, stream_id: int, message: bytes, *, end: bool = False) -> bool:
@@ -181,8 +183,8 @@ class Connection:
         Return False if the stream's queue is above the high-water mark. The sender should then wait until
         :meth:`take_drained` reports the stream.
         """
-        stream = self._stream(stream_id)
-        step = self._grammar.get((stream.send_phase, Input.DATA_END if end else Input.DATA))
+        stream = self.streams.get(stream_id) or _closed(stream_id)
+        step = self._grammar[stream.send_phase].get(ON_DATA_END if end else ON_DATA)
         if step is None:
             raise LocalProtocolError(f"cannot send a message in the current state of {stream!r}")
         stream.send_phase = step
@@ -202,8 +204,8 @@ class Connection:
 
     def send_body(self, stream_id: int, data: bytes) -> bool:
         """Queue bytes without a message prefix. Otherwise like :meth:`send_message`."""
-        stream = self._stream(stream_id)
-        if stream.send_phase is not Phase.OPEN:
+        stream = self.streams.get(stream_id) or _closed(stream_id)
+        if stream.send_phase is not OPEN:
             raise LocalProtocolError(f"cannot send data in the current state of {stream!r}")
         if data:
             stream.out.append(data)
@@ -214,8 +216,8 @@ class Connection:
 
     def send_end(self, stream_id: int) -> None:
         """Half-close a stream without trailers, which ends a request or a response that is not gRPC."""
-        stream = self._stream(stream_id)
-        step = self._grammar.get((stream.send_phase, Input.DATA_END))
+        stream = self.streams.get(stream_id) or _closed(stream_id)
+        step = self._grammar[stream.send_phase].get(ON_DATA_END)
         if step is None:
             raise LocalProtocolError(f"cannot send END_STREAM in the current state of {stream!r}")
         stream.send_phase = step
@@ -224,14 +226,16 @@ class Connection:
 
     def send_trailers(self, stream_id: int, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
         """End a response with its status; without headers before it, this is a trailers-only response."""
-        stream = self._stream(stream_id)
-        step = self._grammar.get((stream.send_phase, Input.HEADERS_END))
+        stream = self.streams.get(stream_id) or _closed(stream_id)
+        step = self._grammar[stream.send_phase].get(ON_HEADERS_END)
         if step is None:
             raise LocalProtocolError(f"cannot send trailers in the current state of {stream!r}")
-        self._check_list_size(template, extra)
+        if extra:
+            self._check_list_size(template, extra)
         stream.send_phase = step
         stream.tail = (template, extra)
-        self.outbox.schedule(stream)
+        if not stream.queued:
+            self.outbox.schedule(stream)
 
     def reset_stream(self, stream_id: int, error_code: int) -> None:
         """Abandon a stream: nothing more is sent, and what still arrives is dropped. No effect on a closed one."""
@@ -250,12 +254,13 @@ class Connection:
         if stream is None or stream.released:
             return
         stream.released = True
-        self._flow.settle(stream)
+        if stream.unread:
+            self._flow.settle(stream)
         if stream.closed:
             del self.streams[stream_id]
         # RFC 9113 §8.1: after a complete response use NO_ERROR, since the server would count CANCEL as a failure.
-        elif self.client or stream.send_phase is not Phase.DONE:
-            done = self.client and stream.receive_phase is Phase.DONE
+        elif self.client or stream.send_phase is not DONE:
+            done = self.client and stream.receive_phase is DONE
             self.reset_stream(stream_id, ErrorCodes.NO_ERROR if done else ErrorCodes.CANCEL)
         else:
             stream.deaf = True
@@ -271,7 +276,7 @@ class Connection:
         Return True if a WINDOW_UPDATE was queued.
         """
         stream = self.streams.get(stream_id)
-        return stream is not None and stream.receive_phase is not Phase.DONE and self._flow.expect(stream)
+        return stream is not None and stream.receive_phase is not DONE and self._flow.expect(stream)
 
     def grow_windows(self, size: int) -> None:
         """Grow the receive windows of the connection and of all streams to ``size`` bytes. They never shrink."""
@@ -380,17 +385,11 @@ class Connection:
         stream.watched = True
         return True
 
-    def _stream(self, stream_id: int) -> Stream:
-        stream = self.streams.get(stream_id)
-        if stream is None:
-            raise LocalProtocolError(f"stream {stream_id} is closed")
-        return stream
-
     def _send_headers(
         self, stream: Stream, template: HeaderTemplate, extra: Sequence[Field], early: Sequence[Field] = ()
     ) -> None:
-        step = self._grammar.get((stream.send_phase, Input.HEADERS))
-        if step is None or stream.send_phase is not Phase.START:
+        step = self._grammar[stream.send_phase].get(ON_HEADERS)
+        if step is None:
             raise LocalProtocolError(f"cannot send headers in the current state of {stream!r}")
         stream.send_phase = step
         self.guard.answered = True
@@ -401,7 +400,7 @@ class Connection:
 
     def _check_list_size(self, template: HeaderTemplate, extra: Sequence[Field]) -> None:
         limit = self.peer.max_header_list
-        if extra and limit is not None:
+        if limit is not None:
             size = template.size + list_size(extra)
             if size > limit:
                 raise LocalProtocolError(f"cannot send {size} bytes of headers; the peer accepts {limit}")
@@ -412,3 +411,7 @@ class Connection:
         said = state.goaway_sent is not None or state.goaway_received is not None
         life = "failed" if state.failure else "draining" if said else "open"
         return f"<wire.Connection {side} {life}, {state.open_streams} streams, {self.outbox.data_size} bytes queued>"
+
+
+def _closed(stream_id: int) -> NoReturn:
+    raise LocalProtocolError(f"stream {stream_id} is closed")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.http2.frames import DEFAULT_MAX_FRAME_SIZE, MAX_PADDING, window_update_frame
 from orbit_net._rpc.http2.receive_window import ReceiveWindow
-from orbit_net._rpc.http2.stream import Phase
+from orbit_net._rpc.http2.stream import DONE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,11 +36,12 @@ class FlowControl:
     def take(self, stream: Stream, size: int) -> bool:
         """Return credit for ``size`` bytes that the application has consumed."""
         # If the stream was released first, its credit is already returned.
-        size = min(size, stream.unread)
+        if size > stream.unread:
+            size = stream.unread
         stream.unread -= size
         announced = self.drop(size)
         # A stream that the peer has closed needs no WINDOW_UPDATE.
-        if stream.receive_phase is not Phase.DONE:
+        if stream.receive_phase is not DONE:
             increment = stream.receive_window.credit(size)
             if increment:
                 self._outbox.control(window_update_frame(stream.id, increment))
@@ -71,7 +72,7 @@ class FlowControl:
         """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
         self._nobody_waits = False
-        relieved = self.relieve()
+        relieved = self.window.available < self.dry and self.relieve()
         return self.lend(stream) or relieved
 
     def relieve(self) -> bool:
@@ -98,7 +99,7 @@ class FlowControl:
         """
         missing = (stream.deframer.missing or PREFIX_SIZE) + MAX_PADDING - stream.ahead
         fits = stream.receive_window.available >= missing and self.window.available >= missing
-        if fits or stream.receive_phase is Phase.DONE:
+        if fits or stream.receive_phase is DONE:
             return False
         queued = False
         for stream_id, window in ((stream.id, stream.receive_window), (0, self.window)):

@@ -38,8 +38,10 @@ class HeaderBlock:
     None. ``encoding`` is the ``grpc-encoding`` (None for ``identity``), ``ok`` whether ``grpc-status`` is 0, and
     ``timeout`` the ``grpc-timeout`` in seconds (None if missing or malformed).
 
-    ``parsed`` and ``metadata`` are caches for the layer above. Equal blocks are one object while the HPACK table is
-    unchanged, and blocks that differ only in timeout and trace context share ``parsed``.
+    Equal blocks are one object while the HPACK table is unchanged, so results are cached here. ``valid_as`` is the
+    position that the block was validated for: whether it opens, and whether it ends, its direction of a stream.
+    ``parsed`` and ``metadata`` belong to the layer above. Blocks that differ only in timeout and trace context share
+    ``parsed``.
     """
 
     __slots__ = (
@@ -54,10 +56,12 @@ class HeaderBlock:
         "pseudo",
         "size",
         "timeout",
+        "valid_as",
     )
 
     def __init__(self, fields: Sequence[Field], size: int) -> None:
         self.size = size
+        self.valid_as: tuple[bool, bool] | None = None
         self.parsed: Any = None
         self.metadata: Any = None
         self.fault: str | None = None
@@ -165,7 +169,7 @@ class HeaderBlock:
         # The parsed request is reusable unless a timeout is malformed, or the size (which has a limit) changed.
         same = lasting and size == self.size and (timeout is None or None not in (self.timeout, other.timeout))
         other.parsed = self.parsed if same else None
-        other.metadata = None
+        other.metadata = other.valid_as = None
         return other
 
     def __repr__(self) -> str:

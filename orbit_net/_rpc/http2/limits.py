@@ -76,7 +76,8 @@ class TokenBucket:
 
     def give(self, tokens: float) -> None:
         """Put tokens back, up to the size."""
-        self.tokens = min(self.size, self.tokens + tokens)
+        if self.tokens < self.size:
+            self.tokens = min(self.size, self.tokens + tokens)
 
 
 _UPDATES_PER_FRAME: Final = 4

@@ -56,7 +56,7 @@ class Outbox:
 
     def __init__(self, encoder: HeaderEncoder, settings: WireSettings) -> None:
         self._encoder = encoder
-        self._control: list[bytes] = []
+        self._control: list[bytes | memoryview] = []
         self._is_bulky = False
         self._ready: deque[Stream] = deque()
         self._starved: dict[int, Stream] = {}
@@ -80,6 +80,11 @@ class Outbox:
     def pending(self) -> bool:
         """Whether :meth:`take` would return bytes now."""
         return bool(self._control or self._ready)
+
+    @property
+    def ready_streams(self) -> int:
+        """How many streams have output to send now."""
+        return len(self._ready)
 
     def control(self, frame: bytes) -> None:
         """Queue a frame that is not flow-controlled. HEADERS must be queued in the order of their encoding."""
@@ -123,13 +128,11 @@ class Outbox:
         """
         # Control frames go before data, and the headers of new calls are among them: a PING's answer, credit and a
         # short call must not wait for a long message.
-        parts: list[bytes | memoryview] = list(self._control)
-        self._control.clear()
+        parts, self._control = self._control, []
         self.control_size = 0
         ready = self._ready
         while ready and budget > 0:
-            stream = ready.popleft()
-            budget -= self._turn(stream, parts)
+            budget -= self._turn(ready.popleft(), parts)
         if self._is_bulky:
             self._is_bulky = False
             return _gathered(parts)
@@ -137,14 +140,16 @@ class Outbox:
 
     def _turn(self, stream: Stream, parts: list[bytes | memoryview]) -> int:
         """Let one stream send one frame, and its end when nothing else is left; return the bytes of payload."""
-        size = min(stream.out_size, stream.send_window, self.window, self.max_frame_size)
+        size = stream.out_size
         stream.queued = False
-        if stream.out_size:
-            # Blocked by a window. The stream's WINDOW_UPDATE reschedules it, or the connection's releases it from
-            # _starved.
-            if size <= 0:
-                self._park(stream)
-                return 0
+        if size:
+            if size > stream.send_window or size > self.window or size > self.max_frame_size:
+                size = min(stream.send_window, self.window, self.max_frame_size)
+                # Blocked by a window. The stream's WINDOW_UPDATE reschedules it, or the connection's releases it from
+                # _starved.
+                if size <= 0:
+                    self._park(stream)
+                    return 0
             stream.send_window -= size
             self.window -= size
             self.data_size -= size
@@ -169,7 +174,7 @@ class Outbox:
         if stream.tail is not None:
             parts.append(self._end(stream))
             self._finish(stream)
-        return max(size, 1)
+        return size or 1
 
     def _park(self, stream: Stream) -> None:
         if stream.send_window > 0:

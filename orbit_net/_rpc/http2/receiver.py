@@ -40,7 +40,7 @@ from orbit_net._rpc.http2.frames import (
 )
 from orbit_net._rpc.http2.non_grpc_body import NonGrpcBody, is_grpc
 from orbit_net._rpc.http2.settings import parse_settings
-from orbit_net._rpc.http2.stream import Input, Phase
+from orbit_net._rpc.http2.stream import DONE, ON_DATA, ON_DATA_END, ON_HEADERS, ON_HEADERS_END, OPEN, START
 from orbit_net.errors import RemoteProtocolError
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class ControlFrames:
         # Rapid reset (CVE-2023-44487): a client opens and resets without end, and each call costs the server a handler.
         if not (self._state.client or stream.answered):
             self._guard.call_cancelled(stream.opened_at, stream.timeout, self._state.stream_limit)
-        done = stream.receive_phase is Phase.DONE and error_code == ErrorCodes.NO_ERROR and self._state.client
+        done = stream.receive_phase is DONE and error_code == ErrorCodes.NO_ERROR and self._state.client
         # RFC 9113 §8.1: after a complete response, NO_ERROR only stops the request. The call has not failed.
         deaf = stream.deaf
         self._state.abandon(stream)
@@ -307,7 +307,7 @@ class Receiver:
         # Empty DATA frames are a flood vector (CVE-2019-9518), unless they end an open stream.
         if payload or not flags & END_STREAM:
             self._guard.data(payload)
-        elif stream is None or stream.receive_phase is Phase.DONE:
+        elif stream is None or stream.receive_phase is DONE:
             self._guard.rider()  # a half-close that crossed our response
         if stream is None or stream.deaf:
             self._data_for_nobody(stream, stream_id, flags, charge)
@@ -318,7 +318,7 @@ class Receiver:
             self.break_stream(stream, ErrorCodes.FLOW_CONTROL_ERROR, "more DATA than the stream's window")
             return
         ends = flags & END_STREAM
-        step = self._grammar.get((stream.receive_phase, Input.DATA_END if ends else Input.DATA))
+        step = self._grammar[stream.receive_phase].get(ON_DATA_END if ends else ON_DATA)
         if step is None:
             self._flow.drop(charge)
             self.break_stream(stream, _misplaced(stream), "unexpected DATA frame in this stream state")
@@ -356,34 +356,27 @@ class Receiver:
 
     def _messages(self, stream: Stream, data: bytes, start: int, end: int) -> bool:
         """Report the messages that a payload completes; False when no more can be read from this stream."""
-        events = self.events
-        last = events[-1] if events else None
-        # One event for a run of messages on a stream, however many frames brought them in
-        # this read: a waiting task is woken once.
-        if type(last) is MessagesReceived and last.stream_id == stream.id:
-            messages, new = last.messages, None
-        else:
-            messages = []
-            new = MessagesReceived(stream.id, messages)
-        deframer = stream.deframer
+        events, deframer = self.events, stream.deframer
+        messages: list[bytes] = []
+        failure = None
         stream.bodiless = None
         try:
             deframer.feed(data, start, end, messages)
         except MessageError as error:
-            self._add(new)
             self._stop_reading(stream)
             state = self._state
             reason = error.explain(deframer.limit, state.settings.max_message, client=state.client)
-            events.append(StreamFailed(stream.id, error.status, reason))
-            return False
-        self._add(new)
+            failure = StreamFailed(stream.id, error.status, reason)
         if messages:
             stream.wanted = False
-        return True
-
-    def _add(self, event: MessagesReceived | None) -> None:
-        if event is not None and event.messages:
-            self.events.append(event)
+            # One event for a run of messages on a stream, however many frames brought them: its task is woken once.
+            if events and type(last := events[-1]) is MessagesReceived and last.stream_id == stream.id:
+                last.messages += messages
+            else:
+                events.append(MessagesReceived(stream.id, messages))
+        if failure is not None:
+            events.append(failure)
+        return failure is None
 
     def _stop_reading(self, stream: Stream) -> None:
         """Discard further input. The credit for a partial message is returned when the stream is released."""
@@ -415,15 +408,15 @@ class Receiver:
             self._state.counters.refused += 1
 
     def _half_closed(self, stream: Stream) -> None:
-        if stream.closed:
+        if stream.send_phase is DONE and stream.tail is None:
             self._state.close(stream)
 
     def _data_for_nobody(self, stream: Stream | None, stream_id: int, flags: int, charge: int) -> None:
         if stream is None:
             self.check_not_idle(stream_id, "DATA")
         self._flow.drop(charge)
-        if stream is not None and flags & END_STREAM and stream.receive_phase is not Phase.DONE:
-            stream.receive_phase = Phase.DONE
+        if stream is not None and flags & END_STREAM and stream.receive_phase is not DONE:
+            stream.receive_phase = DONE
             self._half_closed(stream)
 
     # --- HEADERS ---
@@ -440,8 +433,8 @@ class Receiver:
         # Headers that crossed our early response or our reset.
         if stream.deaf:
             self._guard.rider()
-            if ends and stream.receive_phase is not Phase.DONE:
-                stream.receive_phase = Phase.DONE
+            if ends and stream.receive_phase is not DONE:
+                stream.receive_phase = DONE
                 self._half_closed(stream)
             return
         self._guard.useful += 1
@@ -487,17 +480,19 @@ class Receiver:
         self._request(state.add_stream(stream_id), block, ends)
 
     def _request(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
-        fault = block.fault or _request_fault(block)
-        if fault is None and ends and block.content_length:
-            fault = "a content-length without content"
-        if fault is not None:
-            stream.released = True
-            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault, report=False)
-            return
+        if block.valid_as != (True, ends):
+            fault = block.fault or _request_fault(block)
+            if fault is None and ends and block.content_length:
+                fault = "a content-length without content"
+            if fault is not None:
+                stream.released = True
+                self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault, report=False)
+                return
+            block.valid_as = True, ends
         stream.opened_at = self._guard.now
         stream.timeout = block.timeout
         stream.content_left = block.content_length
-        stream.receive_phase = Phase.DONE if ends else Phase.OPEN
+        stream.receive_phase = DONE if ends else OPEN
         if self.is_raw is not None and self.is_raw(block):
             stream.deframer = RawBody(0)
         elif block.encoding is not None:
@@ -507,7 +502,7 @@ class Receiver:
             self.events.append(StreamEnded(stream.id))
 
     def _request_trailers(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
-        step = self._grammar.get((stream.receive_phase, Input.HEADERS_END if ends else Input.HEADERS))
+        step = self._grammar[stream.receive_phase].get(ON_HEADERS_END if ends else ON_HEADERS)
         if step is None:
             self.break_stream(stream, _misplaced(stream), "unexpected HEADERS frame in this stream state")
             return
@@ -522,23 +517,13 @@ class Receiver:
         self._ended(stream)
 
     def _response(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
-        informational = not ends and block.pseudo.get(b":status", b"")[:1] == b"1"
-        kind = Input.HEADERS_END if ends else Input.INFORMATIONAL if informational else Input.HEADERS
-        # RFC 9113 §8.1: any number of 1xx blocks, the response headers, then trailers with END_STREAM. A 1xx block with
-        # END_STREAM is treated as the response, and rejected as malformed below.
-        first = stream.receive_phase is Phase.START
-        step = self._grammar.get((stream.receive_phase, kind))
+        # RFC 9113 §8.1: any number of 1xx blocks, the response headers, then trailers with END_STREAM.
+        first = stream.receive_phase is START
+        step = self._grammar[stream.receive_phase].get(ON_HEADERS_END if ends else ON_HEADERS)
         if step is None:
             self.break_stream(stream, _misplaced(stream), "unexpected HEADERS frame in this stream state")
             return
-        fault = block.fault or _response_fault(block, first=first, ends=ends)
-        if fault is not None:
-            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault)
-            return
-        if self._is_too_large(stream, block):
-            return
-        if kind is Input.INFORMATIONAL:
-            self._guard.control()
+        if block.valid_as != (first, ends) and not self._check_response(stream, block, first=first, ends=ends):
             return
         if first:
             stream.content_left = block.content_length
@@ -566,6 +551,20 @@ class Receiver:
             if not block.ok:
                 self._state.counters.refused += 1
         self._half_closed(stream)
+
+    def _check_response(self, stream: Stream, block: HeaderBlock, *, first: bool, ends: bool) -> bool:
+        """Return whether ``block`` is valid as response headers or trailers. Skip a 1xx block, and reset on a fault."""
+        fault = block.fault or _response_fault(block, first=first, ends=ends)
+        if fault is not None:
+            self.break_stream(stream, ErrorCodes.PROTOCOL_ERROR, fault)
+            return False
+        if self._is_too_large(stream, block):
+            return False
+        if block.pseudo.get(b":status", b"")[:1] == b"1":
+            self._guard.control()
+            return False
+        block.valid_as = first, ends
+        return True
 
     def _is_too_large(self, stream: Stream, block: HeaderBlock) -> bool:
         """Reset a stream whose header list exceeds our limit. Request headers are checked by the server instead."""
@@ -610,7 +609,7 @@ class Receiver:
 
 def _misplaced(stream: Stream) -> ErrorCodes:
     """Return the error for a frame out of order: after the end of the peer's direction (§5.1), or before it (§8.1)."""
-    return ErrorCodes.STREAM_CLOSED if stream.receive_phase is Phase.DONE else ErrorCodes.PROTOCOL_ERROR
+    return ErrorCodes.STREAM_CLOSED if stream.receive_phase is DONE else ErrorCodes.PROTOCOL_ERROR
 
 
 def _request_fault(block: HeaderBlock) -> str | None:

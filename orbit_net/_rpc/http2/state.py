@@ -37,7 +37,7 @@ from orbit_net._rpc.http2.hpack import HeaderEncoder
 from orbit_net._rpc.http2.limits import FloodGuard, FloodLimits
 from orbit_net._rpc.http2.outbox import Outbox
 from orbit_net._rpc.http2.settings import PeerSettings
-from orbit_net._rpc.http2.stream import REQUEST, RESPONSE, Phase, Stream
+from orbit_net._rpc.http2.stream import DONE, REQUEST, RESPONSE, Stream
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
@@ -258,13 +258,13 @@ class ConnectionState:
     def end_sending(self, stream: Stream) -> None:
         """Account for a stream whose last byte of ours has been taken for sending."""
         self.guard.call_completed()
-        if stream.receive_phase is not Phase.DONE:
+        if stream.receive_phase is not DONE:
             if self.client or (type(stream.deframer) is RawBody and stream.deframer.lingers):
                 return
             # A server that has responded early stops the request with NO_ERROR (RFC 9113 §8.1; gRPC over HTTP/2,
             # "Responses").
             self.outbox.control(reset_frame(stream.id, ErrorCodes.NO_ERROR))
-            stream.receive_phase = Phase.DONE
+            stream.receive_phase = DONE
             stream.deaf = True
         self.close(stream)
 
@@ -272,9 +272,9 @@ class ConnectionState:
         """End both directions at once, without a frame; that is a failure unless the response was complete."""
         if stream.closed:
             return
-        self.counters.failed += not (self.client and stream.receive_phase is Phase.DONE)
+        self.counters.failed += not (self.client and stream.receive_phase is DONE)
         self.outbox.drop(stream)
-        stream.send_phase = stream.receive_phase = Phase.DONE
+        stream.send_phase = stream.receive_phase = DONE
         stream.deaf = True
         self.close(stream)
 

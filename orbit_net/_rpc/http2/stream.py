@@ -12,9 +12,7 @@ directions are ``DONE`` or either side resets it.
 
 from __future__ import annotations
 
-from collections import deque
 from enum import IntEnum
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.http2.deframer import Deframer
@@ -42,31 +40,25 @@ class Input(IntEnum):
     HEADERS_END = 1
     DATA = 2
     DATA_END = 3
-    INFORMATIONAL = 4
 
 
-REQUEST: Mapping[tuple[int, int], Phase] = MappingProxyType(
-    {
-        (Phase.START, Input.HEADERS): Phase.OPEN,
-        (Phase.START, Input.HEADERS_END): Phase.DONE,
-        (Phase.OPEN, Input.DATA): Phase.OPEN,
-        (Phase.OPEN, Input.DATA_END): Phase.DONE,
-        # gRPC has no request trailers, HTTP/2 does (RFC 9113 §8.1): they end the request and their text is dropped.
-        (Phase.OPEN, Input.HEADERS_END): Phase.DONE,
-    }
-)
+# Hot paths use these names: on Python 3.11, looking a member up on its enum costs more than a function call.
+START, OPEN, DONE = Phase
+ON_HEADERS, ON_HEADERS_END, ON_DATA, ON_DATA_END = Input
 
-RESPONSE: Mapping[tuple[int, int], Phase] = MappingProxyType(
-    {
-        (Phase.START, Input.INFORMATIONAL): Phase.START,
-        (Phase.START, Input.HEADERS): Phase.OPEN,
-        (Phase.START, Input.HEADERS_END): Phase.DONE,
-        (Phase.OPEN, Input.DATA): Phase.OPEN,
-        # A non-gRPC server may end a body without trailers. The call maps that to a status.
-        (Phase.OPEN, Input.DATA_END): Phase.DONE,
-        (Phase.OPEN, Input.HEADERS_END): Phase.DONE,
-    }
-)
+REQUEST: Final[Mapping[Phase, Mapping[Input, Phase]]] = {
+    START: {ON_HEADERS: OPEN, ON_HEADERS_END: DONE},
+    # gRPC has no request trailers, HTTP/2 does (RFC 9113 §8.1): they end the request and their text is dropped.
+    OPEN: {ON_DATA: OPEN, ON_DATA_END: DONE, ON_HEADERS_END: DONE},
+    DONE: {},
+}
+
+RESPONSE: Final[Mapping[Phase, Mapping[Input, Phase]]] = {
+    START: {ON_HEADERS: OPEN, ON_HEADERS_END: DONE},
+    # A non-gRPC server may end a body without trailers. The call maps that to a status.
+    OPEN: {ON_DATA: OPEN, ON_DATA_END: DONE, ON_HEADERS_END: DONE},
+    DONE: {},
+}
 
 
 Tail = tuple["HeaderTemplate | None", "Sequence[Field]"]
@@ -125,8 +117,8 @@ class Stream:
 
     def __init__(self, stream_id: int, send_window: int, receive_window: int, message_limit: int) -> None:
         self.id = stream_id
-        self.send_phase = Phase.START
-        self.receive_phase = Phase.START
+        self.send_phase = START
+        self.receive_phase = START
         self.send_window = send_window
         self.grants = 0
         self.held = False
@@ -142,7 +134,7 @@ class Stream:
         self.timeout: float | None = None
         self.bodiless: HeaderBlock | None = None
         self.deframer = Deframer(message_limit)
-        self.out: deque[bytes] = deque()
+        self.out: list[bytes] = []
         self.out_offset = 0
         self.out_size = 0
         self.tail: Tail | None = None
@@ -152,7 +144,7 @@ class Stream:
     @property
     def closed(self) -> bool:
         """Whether neither side has anything to send on it any more."""
-        return self.send_phase is Phase.DONE and self.receive_phase is Phase.DONE and self.tail is None
+        return self.send_phase is DONE and self.receive_phase is DONE and self.tail is None
 
     def discard_output(self) -> int:
         """Discard the unsent output, and return its size."""
@@ -162,28 +154,29 @@ class Stream:
         self.tail = None
         return size
 
-    def cut(self, size: int) -> list[bytes | memoryview]:
+    def cut(self, size: int) -> Sequence[bytes | memoryview]:
         """Remove the next ``size`` bytes of output (1 <= size <= out_size) and return them as pieces, uncopied."""
         self.out_size -= size
+        out = self.out
         # Fast path: the whole queue.
         if not self.out_size and not self.out_offset:
-            whole: list[bytes | memoryview] = list(self.out)
-            self.out.clear()
-            return whole
+            self.out = []
+            return out
         pieces: list[bytes | memoryview] = []
-        out = self.out
+        taken = 0
         while size:
-            piece = out[0]
+            piece = out[taken]
             rest = len(piece) - self.out_offset
             if rest <= size:
                 pieces.append(memoryview(piece)[self.out_offset :] if self.out_offset else piece)
-                out.popleft()
+                taken += 1
                 self.out_offset = 0
                 size -= rest
             else:
                 pieces.append(memoryview(piece)[self.out_offset : self.out_offset + size])
                 self.out_offset += size
                 size = 0
+        del out[:taken]
         return pieces
 
     def __repr__(self) -> str:

@@ -73,6 +73,8 @@ _log = logging.getLogger("orbit_net.server")
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
+_OK: Final = Status.OK  # hot path: on Python 3.11, looking a member up on its enum costs more than a function call
+
 
 HIDDEN: Final = "Internal Server Error"
 """The status message for an exception in a handler. The exception's text goes only to the log."""
@@ -555,7 +557,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if self._trailers_sent:
             raise LocalProtocolError("cannot send trailers: the call has already ended")
         status = checked_status(status, status_message)
-        if status is Status.OK and not self._server_streaming and not self._sent:
+        if status is _OK and not self._server_streaming and not self._sent:
             raise LocalProtocolError(f"{self.method} must send one message before it ends with OK")
         self._check_open()
         extra = encode_metadata(metadata) if metadata else []
@@ -574,12 +576,12 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             try:
                 self._send_headers()
             except LocalProtocolError as error:
-                if status is Status.OK:
+                if status is _OK:
                     raise
                 _log.error("the initial metadata of %s could not be sent: %s", self.method, error)
         # gRPC over HTTP/2, "Responses": trailers after messages or headers; alone they are a trailers-only response,
         # one HEADERS frame with END_STREAM that carries :status and grpc-status at once.
-        if status is Status.OK and not message and details is None:
+        if status is _OK and not message and details is None:
             if self._headers_sent:
                 self._stream.send_trailers(OK_TRAILERS, extra)
             else:
@@ -587,7 +589,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         else:
             # Oversized trailers with OK are the handler's error and raise above. An error status must get through,
             # truncated if necessary.
-            if status is not Status.OK:
+            if status is not _OK:
                 self._stream.count_refusal()
             template = NO_FIELDS if self._headers_sent else self._context.headers[None]
             lost = conclude(self._stream, template, status, message, details, extra)
@@ -612,7 +614,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             metadata: Replaces :attr:`trailing_metadata`.
         """
         status = checked_status(status, message)
-        if status is Status.OK:
+        if status is _OK:
             raise LocalProtocolError("abort needs a status other than OK")
         if metadata is not None:
             self.trailing_metadata = metadata
@@ -637,11 +639,11 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             return
         extra = self._trailing
         if self._context.listeners:
-            extra = [*extra, *await self._dispatch_trailers(None, Status.OK, None, None)]
+            extra = [*extra, *await self._dispatch_trailers(None, _OK, None, None)]
             if self._trailers_sent:
                 return
         try:
-            self._send_trailers(Status.OK, None, None, extra)
+            self._send_trailers(_OK, None, None, extra)
         except LocalProtocolError as error:
             if self._stream.failure is None:
                 _log.error("the trailing metadata of %s could not be sent: %s", self.method, error)
@@ -664,7 +666,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)
             return
         outcome = status_in(answer)
-        if outcome is None or outcome[0] is Status.OK:
+        if outcome is None or outcome[0] is _OK:
             text = "the handler of %s raised an invalid GRPCError: status OK or missing, or message not a str"
             _log.error(text, self.method, exc_info=error)
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)

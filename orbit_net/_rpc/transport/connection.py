@@ -302,7 +302,7 @@ class Connection:
     @property
     def can_open(self) -> bool:
         """Whether a new HTTP/2 stream can be opened on this connection now."""
-        return self.usable and self._state.can_open
+        return not (self.closed or self._ending) and self._state.can_open
 
     async def wait_closed(self) -> None:
         """Wait until the connection has ended. Its byte stream may still be closing."""
@@ -391,11 +391,11 @@ class Connection:
             self._timers.on_idle()
         if self.writer.send_waiters:
             self.writer.wake_ready()
-        if wire.wants_write:
+        if wire.outbox.pending:
             self.wake_writer()
-        if self._state.drained:
+        if not wire.streams and self._state.drained:
             self._end()
-        elif self._state.exhausted and not self._streams:
+        elif not self._streams and self._state.exhausted:
             self.close()
         elif self.on_change is not None:
             self.on_change()

@@ -12,7 +12,7 @@ from h2.errors import ErrorCodes
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.http2.stream import Phase
+from orbit_net._rpc.http2.stream import DONE
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import status_from_reset
 
@@ -264,7 +264,7 @@ class Stream:
     def writable(self) -> bool:
         """Whether the sending side is open. A peer may reset a stream in the same read that opened it."""
         state = self.connection.wire.streams.get(self.id)
-        return state is not None and state.send_phase is not Phase.DONE
+        return state is not None and state.send_phase is not DONE
 
     @property
     def max_header_list(self) -> int | None:
@@ -331,8 +331,10 @@ class Stream:
         """Release the stream after its call has ended, resetting it if it is open, and wake its waiters. Idempotent."""
         if not self.released:
             self.released = True
-            self.wake()
-            self._wake_senders()
+            if self._waiter is not None:
+                self._waiter.set()
+            if self._room is not None or self.connection.writer.send_waiters:
+                self._wake_senders()
             if self.watcher is not None:
                 self.watcher.released(self)
             self.connection.release(self)
