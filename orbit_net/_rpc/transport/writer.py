@@ -1,7 +1,7 @@
 """The task that writes an HTTP/2 connection's queued frames to its socket. gRPC calls never write directly.
 
 One task writes everything queued since its last write. On a quiet connection, frames are instead written inline with
-one non-blocking system call, and the task sends any remainder.
+one non-blocking system call, and the task sends any remainder. On a busy one, parts of a batch are written inline too.
 """
 
 from __future__ import annotations
@@ -26,6 +26,13 @@ if TYPE_CHECKING:
 
 _INLINE_STREAMS: Final = 2
 """Up to this many open streams, writes are inline. With more, batching in the task is cheaper."""
+_PARTS: Final = 4
+_PART_STREAMS: Final = 16
+"""A batch is written in parts: once a quarter of the open streams, or 16 of them, have output.
+
+The task runs only after all calls that are ready. If it wrote the whole batch then, the peer would wait until that
+moment and we would wait for its whole answer, so that the two would never work at the same time.
+"""
 
 
 class _Rest:
@@ -47,6 +54,7 @@ class Writer:
 
     __slots__ = (
         "_corked",
+        "_due",
         "_flushed",
         "_idle",
         "_messages",
@@ -78,6 +86,7 @@ class Writer:
         self._flushed: anyio.Event | None = None
         self.heard = True
         self._corked = self._wake_pending = False
+        self._due = False  # the task was woken, has not run yet, and nothing is left in the transport's buffer
         self._messages = 0
         self._rests = 0
         self._send_now: Callable[[list[bytes | memoryview]], bool] | None = getattr(transport, "send_now", None)
@@ -103,14 +112,21 @@ class Writer:
         if self._corked:
             self._wake_pending = True
             return
-        idle = self._idle
+        idle, send_now = self._idle, self._send_now
         if idle is None:
+            if self._due and send_now is not None:
+                ready = self._wire.outbox.ready_streams
+                if ready >= _PART_STREAMS or (ready > 1 and ready * _PARTS >= len(self._streams)):
+                    pieces = self._take()
+                    self._due = not pieces or send_now(pieces)
             return
         # Only one inline write per read, so that a burst of messages is batched by the task.
-        if self.heard and len(self._streams) <= _INLINE_STREAMS and self._send_now is not None and not self.stopping:
+        if self.heard and len(self._streams) <= _INLINE_STREAMS and send_now is not None and not self.stopping:
             pieces, wire = self._take(), self._wire
-            if (not pieces or self._send_now(pieces)) and not (wire.outbox.pending or wire.state.drained):
+            if (not pieces or send_now(pieces)) and not (wire.outbox.pending or wire.state.drained):
                 return
+        else:
+            self._due = True
         self._idle = None
         idle.set()
 
@@ -124,7 +140,7 @@ class Writer:
 
     def stop(self) -> None:
         """Ignore further wake-ups: the connection has closed."""
-        self._idle = None
+        self._idle, self._due = None, False
 
     async def run(self) -> bool:
         """Write until the connection has finished. Errors of the byte stream propagate.
@@ -135,6 +151,7 @@ class Writer:
         new_event = self.new_event = wakeups()
         rests = self._rests
         while True:
+            self._due = False
             if send_now is not None:
                 await transport.flush()  # type: ignore[attr-defined]
             # One bounded batch at a time: load makes batches fuller, and a control frame waits for at most one.

@@ -101,6 +101,27 @@ async def test_a_unary_request_leaves_in_one_write(interceptors):
             assert writer.writes - before <= 21
 
 
+@pytest.mark.parametrize(("calls", "parts"), [(8, 3), (64, 4), (96, 6)])
+async def test_a_batch_of_calls_leaves_in_parts(calls, parts):
+    """So that the peer works on the first part while the rest is prepared; and not one by one, which costs more."""
+    async with Server([Echo()], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel:
+            await EchoStub(channel).unary(b"x")
+            streams = [channel.request("/test.Echo/Sum", Cardinality.STREAM_UNARY, bytes, bytes) for _ in range(calls)]
+            for stream in streams:
+                await stream.send_request()
+            writer = channel.subchannel.connection.writer
+            await until(lambda: writer.idle)
+            before = writer.writes
+            for stream in streams:
+                await stream.send_message(b"4", end=True)  # does not suspend, so the writer's task cannot run
+            assert parts <= writer.writes - before <= parts + 1
+            for stream in streams:
+                async with stream:
+                    assert await stream.recv_message() == b"4"
+
+
 async def test_an_interceptor_that_waits_holds_nothing_back():
     """The headers leave when it waits behind them, and when the message cannot be sent, as do those of other calls."""
 
