@@ -54,6 +54,24 @@ def test_asyncio_thread_state():
     asyncio.run(main())
 
 
+@relies_on("_callbacks")
+def test_asyncio_future_callbacks():
+    """_base/aio/backend.py: resumes the task that awaits a future from a callback, without another iteration."""
+    from orbit_net._base.aio.backend import resume_now
+
+    async def main():
+        loop, order = asyncio.get_running_loop(), []
+        future = loop.create_future()
+        loop.call_soon(resume_now, future)
+        loop.call_soon(order.append, "next callback")
+        await future
+        order.append("task")
+        await asyncio.sleep(0)
+        assert order == ["task", "next callback"]
+
+    asyncio.run(main())
+
+
 def test_asyncio_runner_frame():
     """_base/aio/backend.py: finds the main task in the local variable ``coro`` of ``Runner.run``."""
     assert "coro" in asyncio.Runner.run.__code__.co_varnames

@@ -109,6 +109,19 @@ class _Future:
         return self._future  # type: ignore[no-any-return]
 
 
+def resume_now(future: Any) -> None:
+    """Complete an asyncio future and run the task that awaits it, until it waits again. Only for a loop callback.
+
+    This saves the iteration of the event loop that ``set_result`` would take.
+    """
+    waiting = tuple(future._callbacks or ())  # noqa: SLF001
+    for step, _ in waiting:
+        future.remove_done_callback(step)
+    future.set_result(None)
+    for step, context in waiting:
+        context.run(step, future)
+
+
 def running_loop() -> Any:
     """Return asyncio's event loop, or trio's token. Raises :class:`RuntimeError` where neither runs."""
     try:
@@ -172,7 +185,7 @@ class Backend:
 
     def is_elsewhere(self) -> bool:
         """Return whether a different event loop is running in the current thread."""
-        return not self.is_here() and _any_runs()
+        return not self.is_here() and any_loop_runs()
 
     def call(self, function: Callable[[], object]) -> None:
         """Call ``function()`` on this event loop: directly if it is the running one, else as a callback.
@@ -238,12 +251,11 @@ def _token_or_none(current_token: Callable[[], Any]) -> Any:
         return None
 
 
-def _any_runs() -> bool:
-    try:
-        running_loop()
-    except RuntimeError:
-        return False
-    return True
+def any_loop_runs() -> bool:
+    """Return whether an event loop is running in this thread."""
+    if _running_asyncio() is not None:
+        return True
+    return "trio" in sys.modules and _token_or_none(trio_module().lowlevel.current_trio_token) is not None
 
 
 def spawner(loop: Any = None) -> Callable[..., object]:
@@ -302,6 +314,16 @@ def attach_asyncio(loop: Any, task: Any) -> None:
     asyncio._set_running_loop(loop)  # noqa: SLF001
     if task is not None:
         asyncio._enter_task(loop, task)  # noqa: SLF001
+
+
+def run_iteration(loop: Any) -> None:
+    """Run one iteration of an asyncio selector loop: wait for sockets and timers, then call what is ready."""
+    loop._run_once()  # noqa: SLF001
+
+
+def has_callbacks(loop: Any) -> bool:
+    """Return whether an asyncio selector loop has callbacks that are ready to run."""
+    return bool(loop._ready)  # noqa: SLF001
 
 
 class Block(Protocol):

@@ -11,7 +11,7 @@ import anyio
 import anyio.lowlevel
 from anyio import abc, wait_readable, wait_writable
 
-from orbit_net._base.aio.backend import running_loop
+from orbit_net._base.aio.backend import resume_now, running_loop
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
 
@@ -67,55 +67,41 @@ class _PortableWaiter:
 class _SelectorWaiter:
     """Stays registered with asyncio's selector, which saves two system calls per wait.
 
-    It reads in the selector's callback, or the socket would be reported again before the task runs.
+    The selector's callback resumes the task at once, which saves an iteration of the event loop.
     """
 
-    __slots__ = ("_kept", "_loop", "_number", "_read_size", "_socket", "_waiter", "_watching")
+    __slots__ = ("_closed", "_loop", "_number", "_socket", "_waiter", "_watching")
 
     def __init__(self, loop: Any, socket: socket) -> None:
         self._loop = loop
         self._socket = socket
         self._number = socket.fileno()
         self._waiter: Any = None
-        self._watching = False
-        self._read_size = 0
-        self._kept: bytes | None = None
+        self._watching = self._closed = False
 
     async def next(self, room: int) -> bytes:
-        kept, self._kept = self._kept, None
-        if kept is not None:
-            self._kept = kept[room:] or None
-            return kept[:room]
         if self._waiter is not None and not self._waiter.done():
             raise anyio.BusyResourceError("reading from")
-        self._read_size = room
-        waiter = self._waiter = self._loop.create_future()
-        if not self._watching:
-            self._watching = True
-            self._loop.add_reader(self._number, self._read)
-        try:
-            data: bytes = await waiter
-        except BaseException:
-            # Cancelled after the read but before this task ran: keep the data.
-            if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
-                self._kept = waiter.result()
-            raise
-        return data
+        while True:
+            waiter = self._waiter = self._loop.create_future()
+            if not self._watching:
+                self._watching = True
+                self._loop.add_reader(self._number, self._readable)
+            await waiter
+            if self._closed:
+                raise anyio.ClosedResourceError
+            try:
+                return self._socket.recv(room)
+            except (BlockingIOError, InterruptedError):
+                continue
 
-    def _read(self) -> None:
+    def _readable(self) -> None:
         waiter = self._waiter
         # No task is reading: unregister, or the selector would fire on every iteration.
         if waiter is None or waiter.done():
             self._unregister()
-            return
-        try:
-            data = self._socket.recv(self._read_size)
-        except (BlockingIOError, InterruptedError):
-            return
-        except OSError as error:
-            waiter.set_exception(error)
         else:
-            waiter.set_result(data)
+            resume_now(waiter)
 
     def _unregister(self) -> None:
         if self._watching:
@@ -124,8 +110,9 @@ class _SelectorWaiter:
 
     def close(self) -> None:
         self._unregister()
+        self._closed = True
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_exception(anyio.ClosedResourceError())
+            self._waiter.set_result(None)
         anyio.notify_closing(self._socket)
 
 
@@ -172,7 +159,6 @@ class SocketStream(abc.SocketStream):
                 data = self._receive_now(room)
             # After a short read the socket is probably empty: wait instead of wasting a system call.
             if data is None:
-                # If cancelled with data in hand, the next call must get that data before reading the socket.
                 self._is_full, self._received = False, 0
                 data = await self._read_waiter.next(room)
         except OSError as error:

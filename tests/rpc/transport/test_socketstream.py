@@ -133,7 +133,6 @@ async def test_bytes_that_came_before_a_cancellation_from_outside(anyio_backend_
         reading = asyncio.create_task(near.receive())
         await anyio.wait_all_tasks_blocked()
         await far.send(b"abcdef")
-        near._read_waiter._read()  # as the loop does when the socket is readable
         reading.cancel()
         with pytest.raises(asyncio.CancelledError):
             await reading
@@ -152,7 +151,6 @@ async def test_bytes_keep_their_order_after_a_cancellation(anyio_backend_name):
         reading = asyncio.create_task(near.receive(4))
         await anyio.wait_all_tasks_blocked()
         await far.send(b"abcd")
-        near._read_waiter._read()
         reading.cancel()
         with pytest.raises(asyncio.CancelledError):
             await reading
