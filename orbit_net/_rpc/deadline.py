@@ -36,8 +36,8 @@ def detached() -> Iterator[None]:
 @coroutine
 def in_steps(
     work: Coroutine[Any, Any, None],
-    begin: Callable[[], None],
-    end: Callable[[], None],
+    begin: Callable[[], object],
+    end: Callable[[], object],
     run: Callable[[Any, Any], Any] = operator.call,
 ) -> Generator[Any, Any, None]:
     """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next).

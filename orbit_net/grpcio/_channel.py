@@ -1,6 +1,6 @@
 """The blocking channel, its multi-callables and its calls.
 
-Calls run on the event loop thread of :mod:`orbit_net.sync`. Application code never does: serializers run in the calling
+Calls run on the event loop of :mod:`orbit_net.sync`. Application code never does: serializers run in the calling
 thread, a request iterator in a thread of its own, and callbacks in a thread of the channel.
 """
 
@@ -92,16 +92,21 @@ class _Callbacks:
 
 def _drain(queue: deque[Any]) -> Iterator[Any]:
     """Take the items of a queue that other threads may be draining too."""
-    with suppress(IndexError):
-        while queue:
+    while queue:
+        try:
             yield queue.popleft()
+        except IndexError:
+            return
 
 
 class _Exchange(Exchange):
     """A call on the loop thread, for which other threads wait."""
 
-    def start(self, request: Any) -> Self:
-        """Start the call with its request or request iterator. Raises :class:`ValueError` if the channel is closed."""
+    def start(self, request: Any, *, wait: bool = False) -> Self:
+        """Start the call with its request or request iterator. Raises :class:`ValueError` if the channel is closed.
+
+        With ``wait``, the calling thread may run the call to its end.
+        """
         channel: Channel = self.method._channel
         self._step_waiters: deque[Lock] = deque()
         self._end_waiters: deque[Lock] = deque()
@@ -115,13 +120,13 @@ class _Exchange(Exchange):
                 raise _InactiveRpcError(_RPCState((), (), (), UNSERIALIZABLE.code, UNSERIALIZABLE.details))
         if self.ending is None:
             channel._calls.add(self)
+            if channel._closed:  # by another thread, which may have missed this call
+                self.abort(_CLOSED)
             try:
-                self.thread.begin(Operation(self.run, (), self.thread.threads))
+                (self.thread.complete if wait else self.thread.begin)(Operation(self.run, (), self.thread.threads))
             except BaseException:
                 self.abort()
                 raise
-            if channel._closed:  # by another thread, which may have missed this call
-                self.abort(_CLOSED)
         return self
 
     def _serialized(self, requests: Iterator[Any]) -> Iterator[Payload]:
@@ -166,6 +171,8 @@ class _Exchange(Exchange):
 
     def wait(self, reached: Callable[[], bool] | None = None, timeout: float | None = None) -> bool:
         """Wait until ``reached()`` or the end of the call. Return False on timeout."""
+        if self.ending is not None:
+            return True
         threads = self.thread.threads
         waiters = self._end_waiters if reached is None else self._step_waiters
         deadline = None if timeout is None else monotonic() + timeout
@@ -433,11 +440,11 @@ class _SingleThreadedRendezvous(_Rendezvous):
 
 
 class _MultiCallable(Method):
-    def _start(self, request: Any, *options: Any) -> _Rendezvous:
-        return _MultiThreadedRendezvous(_Exchange(self, *options).start(request))
+    def _start(self, request: Any, *options: Any, wait: bool = False) -> _Rendezvous:
+        return _MultiThreadedRendezvous(_Exchange(self, *options).start(request, wait=wait))
 
     def _complete(self, request: Any, *options: Any) -> tuple[Any, base.Call]:
-        call = self._start(request, *options)
+        call = self._start(request, *options, wait=True)
         try:
             ending = call._ending()
         except BaseException:  # from a signal handler
@@ -677,7 +684,7 @@ class _Subscription:
 
 def _channel(target: str, security: Security, options: Any, compression: Compression | None) -> Channel:
     create = channel_factory(target, security, options, compression, _USER_AGENT)
-    return Channel(LoopBound("the channel", create), local=security.local is not None)
+    return Channel(LoopBound("the channel", create, pin=False), local=security.local is not None)
 
 
 def insecure_channel(

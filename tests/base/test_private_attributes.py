@@ -72,6 +72,22 @@ def test_asyncio_future_callbacks():
     asyncio.run(main())
 
 
+@relies_on("_run_once", "_ready")
+def test_asyncio_single_iteration():
+    """_base/aio/backend.py: a thread that has borrowed the loop of blocking calls runs it one iteration at a time."""
+    from orbit_net._base.aio.backend import has_callbacks, run_iteration
+
+    loop, called = asyncio.SelectorEventLoop(), []
+    try:
+        loop.call_soon(loop.call_soon, called.append, 1)
+        run_iteration(loop)
+        assert (called, has_callbacks(loop)) == ([], True)
+        run_iteration(loop)
+        assert (called, has_callbacks(loop)) == ([1], False)
+    finally:
+        loop.close()
+
+
 def test_asyncio_runner_frame():
     """_base/aio/backend.py: finds the main task in the local variable ``coro`` of ``Runner.run``."""
     assert "coro" in asyncio.Runner.run.__code__.co_varnames

@@ -109,7 +109,7 @@ class _Future:
         return self._future  # type: ignore[no-any-return]
 
 
-def resume_now(future: Any) -> None:
+def resume_now(future: Any, result: object = None) -> None:
     """Complete an asyncio future and run the task that awaits it, until it waits again. Only for a loop callback.
 
     This saves the iteration of the event loop that ``set_result`` would take.
@@ -117,7 +117,7 @@ def resume_now(future: Any) -> None:
     waiting = tuple(future._callbacks or ())  # noqa: SLF001
     for step, _ in waiting:
         future.remove_done_callback(step)
-    future.set_result(None)
+    future.set_result(result)
     for step, context in waiting:
         context.run(step, future)
 

@@ -76,7 +76,7 @@ class Channel(BlockingResource[AsyncChannel]):
             resolve=resolve,
             balancing=balancing,
         )
-        self._bound = LoopBound("the channel", make)
+        self._bound = LoopBound("the channel", make, pin=bool(interceptors) or resolver is not None)
 
     @property
     def target(self) -> str:

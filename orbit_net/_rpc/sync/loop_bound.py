@@ -20,10 +20,12 @@ Kind = TypeVar("Kind", bound=Openable)
 class LoopBound(Generic[Kind]):
     """The result of ``make()``, opened on first use, and closed on request, on garbage collection or at exit.
 
-    A forked process creates and opens a new one. ``name`` appears in errors: "the channel".
+    A forked process creates and opens a new one. ``name`` appears in errors: "the channel". ``pin`` is that of
+    :meth:`LoopThread.keep`.
     """
 
-    def __init__(self, name: str, make: Callable[[], Kind]) -> None:
+    def __init__(self, name: str, make: Callable[[], Kind], *, pin: bool = True) -> None:
+        self._pin = pin
         self._name = name
         self._make = make
         self._object = make()  # now, so that invalid arguments raise here
@@ -52,7 +54,7 @@ class LoopBound(Generic[Kind]):
         if self._thread is not None:
             self._object = self._make()
         await self._object.open()
-        thread.keep(self._object)
+        thread.keep(self._object, pin=self._pin)
         self._thread = thread
 
     def close(self) -> None:

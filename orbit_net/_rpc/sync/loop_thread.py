@@ -10,6 +10,7 @@ import atexit
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import anyio
@@ -18,8 +19,10 @@ from orbit_net._base.aio.backend import loop_caller, spawner
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.fork import call_in_child, fork_safe_lock
 from orbit_net._base.log.filter import avoid_locked_handlers
-from orbit_net._rpc.sync.operation import Operation
+from orbit_net._rpc.sync.loop_lender import LoopLender
+from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
 from orbit_net._rpc.sync.threads import Threads
+from orbit_net._rpc.sync.workers import Workers
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -35,12 +38,16 @@ _EXIT_GRACE: Final = 3.0
 
 
 class LoopThread:
-    """A thread that runs an asyncio event loop. :func:`loop_thread` returns the one of this process."""
+    """A thread that runs an asyncio event loop. :func:`loop_thread` returns the one of this process.
+
+    A caller that is alone runs the loop in this thread's place, while it waits (see :class:`LoopLender`).
+    """
 
     last_started: ClassVar[LoopThread | None] = None
 
     def __init__(self) -> None:
-        self._operations: dict[Operation[Any], object] = {}
+        self._operations: dict[Operation[Any], bool] = {}
+        """The operations that have not ended, and whether each has started."""
         self._resources: dict[Openable, object] = {}
         self._call: Callable[..., object] | None = None
         self._spawn: Callable[..., object] | None = None
@@ -49,6 +56,9 @@ class LoopThread:
         self._gone: str | None = None
         self._abandoned = False
         self.threads = Threads()
+        self._pinned: set[Openable] = set()
+        # On Windows the default loop is not a selector loop.
+        self._lender = LoopLender(self._is_needed) if self.threads.native and sys.platform != "win32" else None
         self._ident: int | None = None
         self._alive = self.threads.new_lock()
 
@@ -73,8 +83,12 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether the caller runs in this thread."""
-        return self.threads.get_ident() == self._ident
+        """Whether the caller runs on the event loop: in this thread, or in one that has borrowed the loop."""
+        ident = self.threads.get_ident()
+        return ident == self._ident or (self._lender is not None and ident == self._lender.borrower)
+
+    def _is_needed(self) -> bool:
+        return bool(self._operations or self._pinned or self._gone)
 
     # --- called by other threads ---
 
@@ -91,13 +105,20 @@ class LoopThread:
         stopped, or in the loop thread itself, which would deadlock.
         """
         operation = Operation(function, args, self.threads)
+        self.complete(operation, interrupted)
+        return operation.result()
+
+    def complete(self, operation: Operation[Any], interrupted: Callable[[], object] | None = None) -> None:
+        """Start an operation and wait for its end, as :meth:`run` does."""
         try:
-            self.begin(operation)
+            self._operations[operation] = False
+            lender = self._lender if self._gone is None and self.threads.native else None
+            if lender is None or not lender.borrow(partial(self._start, operation), operation.is_done):
+                self.begin(operation)
             operation.wait()
         except BaseException:
             self.cancel(operation, interrupted)
             raise
-        return operation.result()
 
     def begin(self, operation: Operation[Any]) -> None:
         """Start an operation on the loop. The caller waits for it, and must cancel it on any exception.
@@ -109,7 +130,7 @@ class LoopThread:
                 "a blocking call cannot be made in the event loop of orbit_net.sync itself, where interceptors, codecs "
                 "and handlers run: await the calls of orbit_net.client there"
             )
-        self._operations[operation] = None
+        self._operations[operation] = False
         self.call_soon(self._start, operation)
 
     def cancel(self, operation: Operation[Any], then: Callable[[], object] | None = None) -> None:
@@ -127,6 +148,8 @@ class LoopThread:
             except RuntimeError:  # the loop is closing
                 pass
             else:
+                if self._lender is not None:
+                    self._lender.recall()
                 return
         raise ConfigurationError(f"there is no event loop for a blocking call: {self._gone or 'it is closing'}")
 
@@ -137,29 +160,36 @@ class LoopThread:
 
     # --- called on the loop ---
 
-    def keep(self, resource: Openable) -> None:
-        """Register ``resource`` to be closed at program exit."""
+    def keep(self, resource: Openable, *, pin: bool = True) -> None:
+        """Register ``resource`` to be closed at program exit.
+
+        With ``pin``, only this thread runs the loop until then. Servers need that because their work has no waiting
+        caller, and async code of the application because it may use objects that belong to one thread.
+        """
         self._resources[resource] = None
+        if pin:
+            self._pinned.add(resource)
 
     def forget(self, resource: Openable) -> None:
         """Unregister a closed ``resource``."""
         self._resources.pop(resource, None)
+        self._pinned.discard(resource)
 
     def _start(self, operation: Operation[Any]) -> None:
-        assert self._spawn is not None  # the loop runs
-        self._operations[operation] = self._spawn(self._execute, operation)
+        self._operations[operation] = True
+        self._workers.start(operation)
 
     def _cancel(self, operation: Operation[Any], then: Callable[[], object] | None) -> None:
-        if self._operations.get(operation) is None:
+        if not self._operations.get(operation):
             self._operations.pop(operation, None)  # interrupted before it started
         operation.cancel()
         if then is not None:
             then()
 
-    async def _execute(self, operation: Operation[Any]) -> None:
-        # An operation that the loop's shutdown cancels does not wake its caller. At program exit only daemon threads
-        # still wait, and they should end silently. If the loop fails, abandon() reports the reason.
-        if await operation.run() and self._gone is None:
+    def _on_end(self, operation: Operation[Any]) -> None:
+        # At program exit only daemon threads still wait, and they should end silently. If the loop fails, abandon()
+        # reports the reason.
+        if self._gone is None:
             operation.end()
             self._operations.pop(operation, None)
 
@@ -178,7 +208,7 @@ class LoopThread:
         self._ident = self.threads.get_ident()
         LoopThread.last_started = self
         try:
-            self.threads.run_loop(self._serve)
+            self.threads.run_loop(self._serve, None if self._lender is None else self._lender.new_loop)
         except BaseException as error:  # noqa: BLE001 - reported to the waiting threads
             self.abandon(f"the event loop failed with {error!r}")
         finally:
@@ -187,6 +217,7 @@ class LoopThread:
 
     async def _serve(self) -> None:
         self._spawn = spawner()
+        self._workers = Workers(self._on_end)
         self._call = loop_caller()
         self._started.set()
         while self._gone is None:
@@ -215,10 +246,7 @@ class LoopThread:
 
 
 def _in_asyncio(function: Callable[..., object], args: tuple[Any, ...]) -> None:
-    # A context copied from a trio task would make sniffio report trio here.
-    sniffio = sys.modules.get("sniffio")
-    if sniffio is not None:
-        sniffio.current_async_library_cvar.set("asyncio")
+    claim_for_asyncio()
     function(*args)
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from contextlib import suppress
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import anyio
@@ -38,9 +40,11 @@ class Operation(Generic[Result]):
         "_scope",
         "_seconds",
         "_threads",
+        "context",
     )
 
     def __init__(self, function: Callable[..., Awaitable[Result]], args: tuple[Any, ...], threads: Threads) -> None:
+        self.context = copy_context()
         self._function = function
         self._args = args
         self._threads = threads
@@ -56,7 +60,12 @@ class Operation(Generic[Result]):
 
     def wait(self) -> None:
         """Wait until the operation ends. Raises only exceptions from signal handlers."""
-        self._threads.acquire(self._lock)
+        if not self._done:
+            self._threads.acquire(self._lock)
+
+    def is_done(self) -> bool:
+        """Return whether the operation has ended."""
+        return self._done
 
     def result(self) -> Result:
         """Return the result or raise the exception. Call it once."""
@@ -69,27 +78,30 @@ class Operation(Generic[Result]):
 
     # --- called on the loop ---
 
-    async def run(self) -> bool:
-        """Run the operation and store its outcome. Return False if the loop's shutdown cancelled it."""
+    async def run(self, scope: anyio.CancelScope) -> bool:
+        """Run the operation in ``scope`` and store its outcome. Return False if the loop's shutdown cancelled it."""
         if self._cancelled:
             return True  # a cancel scope would not stop a function that never suspends
+        claim_for_asyncio()
         if self._seconds is not None:
             inherited_deadline.set(anyio.current_time() + self._seconds)
-        self._scope = anyio.CancelScope()
+        self._scope = scope
         try:
-            with self._scope:
-                self._result = await self._function(*self._args)
+            self._result = await self._function(*self._args)
         except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
-            if is_loop_shutdown(error):
-                return False
-            self._error = error
+            if not scope.cancel_called:  # else nobody waits for the outcome
+                if is_loop_shutdown(error):
+                    return False
+                self._error = error
+        finally:
+            self._scope = None
         return True
 
     def end(self, error: BaseException | None = None) -> None:
         """Wake the waiting thread, with ``error`` if one is given."""
         if not self._done:
-            self._done = True
             self._error = error or self._error
+            self._done = True
             self._lock.release()
 
     def cancel(self) -> None:
@@ -97,6 +109,13 @@ class Operation(Generic[Result]):
         self._cancelled = True
         if self._scope is not None:
             self._scope.cancel()
+
+
+def claim_for_asyncio() -> None:
+    """Make sniffio report asyncio in this context, which may be a copy of a trio task's."""
+    sniffio = sys.modules.get("sniffio")
+    if sniffio is not None:
+        sniffio.current_async_library_cvar.set("asyncio")
 
 
 def _seconds_left() -> float | None:

@@ -11,7 +11,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
-from orbit_net._rpc.client.stub import CallFacts, check_requests, reply_to
+from orbit_net._rpc.client.stub import UNARY_UNARY, CallFacts, check_requests, reply_to
 from orbit_net._rpc.client.stub import Stub as AsyncStub
 from orbit_net._rpc.sync.channel import Channel
 from orbit_net._rpc.sync.client_stream import ClientStream
@@ -77,7 +77,7 @@ class Stub:
 
         async def run_call() -> tuple[AsyncStream[Any, Reply], Reply]:
             kind = request_type or type(request)
-            call = self._calls.make(path, Cardinality.UNARY_UNARY, kind, reply_type, options)
+            call = self._calls.make(path, UNARY_UNARY, kind, reply_type, options)
             return call, await reply_to(call, request)
 
         return _reply(*thread.run(run_call))

@@ -52,9 +52,14 @@ class Threads:
         self.new_lock: Callable[[], threading.Lock] = threading.Lock
         self.get_ident: Callable[[], int] = threading.get_ident
 
+    @property
+    def native(self) -> bool:
+        """Whether the process has only native threads, as it had when this was created."""
+        return not (self._green or _is_patched())
+
     def start(self, function: Callable[..., object], *args: Any) -> None:
         """Run ``function(*args)`` in a daemon thread. Raises :class:`RuntimeError` if none can be started."""
-        if self._green or _is_patched():
+        if not self.native:
             # Thread.start() would switch greenlets, and start the other kind if patching came later.
             self._start(function, args)
         else:
@@ -82,15 +87,15 @@ class Threads:
             if polling:
                 time.sleep(step)
 
-    def run_loop(self, main: Callable[[], Awaitable[None]]) -> None:
-        """Run ``main()`` on a new asyncio event loop in this thread."""
+    def run_loop(self, main: Callable[[], Awaitable[None]], new_loop: Callable[[], Any] | None = None) -> None:
+        """Run ``main()`` on a new asyncio event loop in this thread. Native threads get it from ``new_loop()``."""
 
         async def with_executor() -> None:
             running_loop().set_default_executor(_Executor(self._start))
             await main()
 
         if not self._green:
-            anyio.run(with_executor)
+            anyio.run(with_executor, backend_options={"loop_factory": new_loop})
             return
         outer = _LoopState()
         try:
