@@ -98,7 +98,7 @@ class Victim:
         return frames
 
     @asynccontextmanager
-    async def watched(self, *, host="127.0.0.9"):
+    async def watched(self, *, host="127.0.0.9", most_cpu=MOST_CPU):
         """Serve a well-behaved client during the block, and check what the block has cost the server."""
         calls = 0
 
@@ -131,7 +131,7 @@ class Victim:
             assert channel.subchannel.last_error is None
         cost, growth = self.cpu() - cpu, self.memory("VmHWM") - memory
         print(f"{cost:.2f} s of CPU, {growth / 1_048_576:.1f} MiB, {calls} calls")
-        assert within(cost, MOST_CPU), f"{cost:.2f} s of CPU"
+        assert within(cost, most_cpu), f"{cost:.2f} s of CPU"
         assert growth < MOST_MEMORY, f"{growth / 1_048_576:.1f} MiB"
         with anyio.fail_after(HANG):
             while self.sockets() > self.quiet:

@@ -178,8 +178,8 @@ async def test_many_connections_of_one_address(victim):
 
 
 async def test_connections_that_come_and_go(victim):
-    """A thousand, one after the other."""
-    async with victim.watched():
+    """A thousand, one after the other. The server cannot tell them from honest ones, which cost up to 1 ms each."""
+    async with victim.watched(most_cpu=2.0):
         for _ in range(1_000):
             await (await victim.connect()).stream.aclose()
 
