@@ -22,6 +22,7 @@ class Watcher(Protocol):
         """Handle the end of the call, even one that never started. None means the caller closed it early."""
 
 
+_OK: Final = Status.OK
 _ALPHA: Final = 0.1
 """Weight of a new sample in the latency EWMA: the last twenty or so calls make up 90 % of it."""
 
@@ -64,7 +65,7 @@ class CallStats:
 
     def ended(self, status: Status | None, now: float = 0.0, seconds: float | None = None) -> None:
         """Count an ended call. ``status`` is None if its caller closed it early; ``seconds`` is a latency sample."""
-        if status is Status.OK:
+        if status is _OK:
             self.succeeded += 1
         else:
             self.failed += 1

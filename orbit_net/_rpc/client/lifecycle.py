@@ -485,7 +485,7 @@ class Call:
         if self._timer is not None:
             self._timers.cancel(self._timer)
         if self._attempt_timeout is not None:
-            self._attempt_timeout.stop()
+            self._attempt_timeout.close()
         if not self.replay.committed:
             self.replay.commit()
         if self.stream is not None:

@@ -169,7 +169,8 @@ class HeaderBlock:
         # The parsed request is reusable unless a timeout is malformed, or the size (which has a limit) changed.
         same = lasting and size == self.size and (timeout is None or None not in (self.timeout, other.timeout))
         other.parsed = self.parsed if same else None
-        other.metadata = other.valid_as = None
+        other.valid_as = self.valid_as if size <= self.size else None
+        other.metadata = None
         return other
 
     def __repr__(self) -> str:

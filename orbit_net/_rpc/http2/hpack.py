@@ -274,13 +274,14 @@ class HeaderDecoder:
     A list over ``max_list_size`` bytes, or a block that is not HPACK, ends the connection: the table is out of step.
     """
 
-    __slots__ = ("_known", "_last", "_reader", "_room")
+    __slots__ = ("_known", "_last", "_reader", "_room", "_similar")
 
     def __init__(self, max_list_size: int) -> None:
         self._reader = FieldReader(max_list_size, MAX_TABLE_SIZE)
         self._known: dict[bytes, HeaderBlock] = {}
         self._last: dict[bytes, tuple[bytes, list[int], HeaderBlock]] = {}
         self._room = _CACHE_BYTES
+        self._similar = b""
 
     def decode(self, block: bytes) -> HeaderBlock:
         """Return the list of one block; raises :class:`RemoteProtocolError` when it cannot be read."""
@@ -291,7 +292,9 @@ class HeaderDecoder:
         table = self._reader.table
         try:
             similar = self._find_similar(block)
-            if similar is not None:
+            # A block that repeats, as with a constant timeout, is decoded in full once so that it is cached.
+            if similar is not None and block != self._similar:
+                self._similar = block if len(block) <= _SMALL else b""
                 return similar
             before = _mark(table)
             fields = self._reader.read(block)

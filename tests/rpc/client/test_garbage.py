@@ -6,6 +6,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net.client import MethodConfig, ServiceConfig
 from orbit_net.errors import DecodeError, EncodeError, RpcError
 from orbit_net.server import FloodLimits, ServerSettings
 from orbit_net.status import Status
@@ -75,6 +76,7 @@ HEDGE = {"maxAttempts": 3, "hedgingDelay": "0s", "nonFatalStatusCodes": ["UNAVAI
 AROUND = {
     "nothing": {},
     "retries": policy(retryPolicy=RETRY),
+    "attempt timeouts, as in a pool": {"service_config": ServiceConfig(methods=(MethodConfig(attempt_timeout=30),))},
     "hedges": policy(hedgingPolicy=HEDGE),
     "interceptors": {"interceptors": [interceptor]},
     "interceptors of the server": {"server_interceptors": [interceptor]},

@@ -559,3 +559,11 @@ def test_trailers_are_encoded_when_they_are_sent():
     pair.client.wire.expect_message(waiting)
     pair.pump(consume=True)
     assert pair.client.of(TrailersReceived, waiting)[0].block.fields == list(templates[0].fields)
+
+
+def test_a_repeated_timeout_is_cached_though_another_came_first():
+    encoder, decoder, head = HeaderEncoder(), HeaderDecoder(65_536), template(1)
+    timeouts = [b"29990m"] * 2 + [b"30000m"] * 3
+    blocks = [decoder.decode(encoder.encode(head, early=[(b"grpc-timeout", value)])) for value in timeouts]
+    assert [block.get(b"grpc-timeout") for block in blocks] == timeouts
+    assert blocks[-1] is blocks[-2]

@@ -74,6 +74,9 @@ class BreakerPolicy:
         return min(self.isolation * 2.0 ** min(openings, 64), self.max_isolation)
 
 
+_CLOSED, _HALF_OPEN = BreakerState.CLOSED, BreakerState.HALF_OPEN  # hot path: lookups on an enum are slow
+
+
 class CircuitBreaker:
     """The circuit breaker of one endpoint. ``on_move(before, after)`` reports state changes and must not raise.
 
@@ -120,7 +123,7 @@ class CircuitBreaker:
         """Return a ticket if a call may start, else None."""
         # The ticket is the current generation. A call that started before an outage may time out after the recovery,
         # and must not reopen the circuit.
-        if self.state is BreakerState.CLOSED:
+        if self.state is _CLOSED:
             return self._generation
         if self.refuses(now):
             return None
@@ -138,7 +141,7 @@ class CircuitBreaker:
         if ticket != self._generation:
             return
         self._failures = 0
-        if self.state is BreakerState.HALF_OPEN:
+        if self.state is _HALF_OPEN:
             self._probing -= 1
             # Ramp up gradually, so that a backlog does not overload a node that has just restarted.
             self._allowance *= 2

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
@@ -154,6 +155,8 @@ class ConnectionPool(Openable):
     async def open(self) -> Self:
         """Open the pool and start its background tasks. Connections are opened on demand."""
         await self._owner.open()
+        if self._context.clock is anyio.current_time:
+            self._context = replace(self._context, clock=current_backend().clock)  # the same clock, but faster
         self._owner.start_soon(self._channels.watch)
         self._owner.start_soon(self._clean_up_periodically)
         return self

@@ -108,6 +108,13 @@ class Endpoint:
 
     def take(self) -> Member:
         """Return the connection for a new call, opening and closing connections as necessary."""
+        members = self.members
+        # Fast path, with the same result as the plan: the oldest has not expired, and one has a free stream.
+        if members and observed.connections is None and self.context.clock() - members[0].created < MAX_AGE:
+            for member in members:
+                capacity = member.channel.transport.capacity
+                if member.active < (_UNKNOWN_CAPACITY if capacity is None else capacity):
+                    return member
         decided = self._plan(call=True)
         assert decided is not None
         return decided

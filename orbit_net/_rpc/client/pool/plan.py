@@ -6,7 +6,7 @@ It is one synchronous function of a snapshot, so the pool needs no locks.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,9 +30,6 @@ class Plan:
     use: int | None = None
 
 
-_TAKE_THE_FIRST: Final = Plan((), 0)
-
-
 def plan(
     connections: Sequence[ConnectionLoad],
     now: float,
@@ -48,10 +45,6 @@ def plan(
     too old takes no new calls. A call uses the first connection with a free stream, so that later ones go idle. If all
     are full it gets a new one, up to ``limit``, and then queues on the least loaded.
     """
-    if call and max_idle is None and len(connections) == 1:  # fast path
-        [one] = connections
-        if one.active < one.capacity and now - one.created < max_age:
-            return _TAKE_THE_FIRST
     old = {number for number, one in enumerate(connections) if now - one.created >= max_age}
     close = tuple(
         number

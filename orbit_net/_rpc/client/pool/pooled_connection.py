@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
+_OK: Final = Status.OK
 _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 """The statuses that count as circuit breaker failures. Any other shows that the endpoint is responding."""
 
@@ -71,15 +72,16 @@ class _PooledCall:
         now = endpoint.context.clock()
         member.active -= 1
         # An abandoned call is neither a server error nor a latency sample.
-        left = status is None or status is Status.CANCELLED
+        ok = status is _OK
+        left = not ok and status in (None, Status.CANCELLED)
         seconds = None if left or self._streaming else now - self._began
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
             tally.ended(status, now, seconds)
-        endpoint.traffic.count(self.meter, now, failed=not left and status is not Status.OK)
+        endpoint.traffic.count(self.meter, now, failed=not (ok or left))
         if endpoint.breaker is not None and self._ticket is not None:
             if left:
                 endpoint.breaker.abandoned(self._ticket)
-            elif status in _UNANSWERED:
+            elif not ok and status in _UNANSWERED:
                 endpoint.failed(self._ticket, now)
             else:
                 endpoint.breaker.succeeded(self._ticket)
@@ -113,7 +115,6 @@ class PooledConnection(CallMaker):
         """
         endpoint = self._pool.endpoint(self.target)
         member = endpoint.take()
-        _, streaming = cardinality.value
         return member.channel.request(
             name,
             cardinality,
@@ -122,7 +123,7 @@ class PooledConnection(CallMaker):
             timeout=timeout,
             deadline=deadline,
             metadata=metadata,
-            watcher=_PooledCall(endpoint, member, streaming=streaming),
+            watcher=_PooledCall(endpoint, member, streaming=cardinality._value_[1]),
             **options,
         )
 

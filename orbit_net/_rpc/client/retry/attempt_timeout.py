@@ -64,14 +64,14 @@ class AttemptTimeout:
         self.deadline: float | None = None
         self._seconds = seconds
         self._timers = timers
-        self._call = call
+        self._call: Call | None = call
         self._timer: Timer | None = None
 
     def start(self) -> None:
         """Start the timer, unless it is already running."""
-        if self._timer is None:
+        if self._timer is None and self._call is not None:
             # If the call's deadline comes first, its own timer ends the attempt.
-            deadline, overall = anyio.current_time() + self._seconds, self._call.deadline
+            deadline, overall = self._timers.now() + self._seconds, self._call.deadline
             self.deadline = deadline if overall is None or deadline < overall else None
             if self.deadline is not None:
                 self._timer = self._timers.add(deadline, self)
@@ -82,7 +82,13 @@ class AttemptTimeout:
             self._timers.cancel(self._timer)
             self._timer = None
 
+    def close(self) -> None:
+        """Stop the timer for good, and break the reference cycle with the call."""
+        self.stop()
+        self._call = None
+
     def expire(self) -> None:
         """Abort the attempt. Called by the timer."""
         self._timer = None
-        self._call.attempt_expired(self._seconds)
+        if self._call is not None:
+            self._call.attempt_expired(self._seconds)
