@@ -26,9 +26,8 @@ if TYPE_CHECKING:
 
 _INLINE_STREAMS: Final = 2
 """Up to this many open streams, writes are inline. With more, batching in the task is cheaper."""
-_PARTS: Final = 4
 _PART_STREAMS: Final = 16
-"""A batch is written in parts: once a quarter of the open streams, or 16 of them, have output.
+"""A batch is written in parts: whenever half of the open streams, or 16 of them, have output.
 
 The task runs only after all calls that are ready. If it wrote the whole batch then, the peer would wait until that
 moment and we would wait for its whole answer, so that the two would never work at the same time.
@@ -54,10 +53,10 @@ class Writer:
 
     __slots__ = (
         "_corked",
-        "_due",
         "_flushed",
         "_idle",
         "_messages",
+        "_part",
         "_rests",
         "_send_now",
         "_streams",
@@ -86,7 +85,8 @@ class Writer:
         self._flushed: anyio.Event | None = None
         self.heard = True
         self._corked = self._wake_pending = False
-        self._due = False  # the task was woken, has not run yet, and nothing is left in the transport's buffer
+        self._part = 0
+        """Streams per part, from the task's wake-up until it runs. 0 otherwise, and once the socket is full."""
         self._messages = 0
         self._rests = 0
         self._send_now: Callable[[list[bytes | memoryview]], bool] | None = getattr(transport, "send_now", None)
@@ -114,11 +114,10 @@ class Writer:
             return
         idle, send_now = self._idle, self._send_now
         if idle is None:
-            if self._due and send_now is not None:
-                ready = self._wire.outbox.ready_streams
-                if ready >= _PART_STREAMS or (ready > 1 and ready * _PARTS >= len(self._streams)):
-                    pieces = self._take()
-                    self._due = not pieces or send_now(pieces)
+            if 0 < self._part <= self._wire.outbox.ready_streams and send_now is not None:
+                pieces = self._take()
+                if pieces and not send_now(pieces):
+                    self._part = 0
             return
         # Only one inline write per read, so that a burst of messages is batched by the task.
         if self.heard and len(self._streams) <= _INLINE_STREAMS and send_now is not None and not self.stopping:
@@ -126,7 +125,7 @@ class Writer:
             if (not pieces or send_now(pieces)) and not (wire.outbox.pending or wire.state.drained):
                 return
         else:
-            self._due = True
+            self._part = max(2, min(_PART_STREAMS, (len(self._streams) + 1) // 2))
         self._idle = None
         idle.set()
 
@@ -140,7 +139,7 @@ class Writer:
 
     def stop(self) -> None:
         """Ignore further wake-ups: the connection has closed."""
-        self._idle, self._due = None, False
+        self._idle, self._part = None, 0
 
     async def run(self) -> bool:
         """Write until the connection has finished. Errors of the byte stream propagate.
@@ -151,7 +150,7 @@ class Writer:
         new_event = self.new_event = wakeups()
         rests = self._rests
         while True:
-            self._due = False
+            self._part = 0
             if send_now is not None:
                 await transport.flush()  # type: ignore[attr-defined]
             # One bounded batch at a time: load makes batches fuller, and a control frame waits for at most one.
