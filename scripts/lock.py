@@ -16,6 +16,7 @@ OTHERS = {
 HEAD = "# The versions in .venv, for CPython 3.11, 3.12 and 3.13 alike; each has a pure wheel (`make lock`).\n"
 MARKERS = {
     "grpcio-observability": "; sys_platform == 'linux'",
+    "pygrpc-native": "; sys_platform != 'win32'",
     "uvloop": "; platform_python_implementation == 'CPython'",
 }
 

@@ -28,10 +28,14 @@ class Duplex:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A client with exactly one HTTP/2 connection. A blocking API gives a plain function instead."""
+    """A client with exactly one HTTP/2 connection. A blocking API gives a plain function instead.
+
+    `convert` turns a workload's message into the peer's own class, before the measurement.
+    """
 
     unary: Callable[[bytes], Awaitable[Any]]
-    stream: Callable[[], AbstractAsyncContextManager[Duplex]]
+    stream: Callable[[], AbstractAsyncContextManager[Duplex]] | None = None
+    convert: Callable[[Any], Any] | None = None
 
 
 class Runtime(Protocol):

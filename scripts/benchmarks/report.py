@@ -22,16 +22,22 @@ class Cell:
     rate: float
     p50_us: float | None
     p99_us: float | None
+    cores: float
+    """The cores that both sides keep busy: 1 if they take turns, 2 if they work at the same time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """CPU of the subject divided by CPU of the reference, by side: below 1 the subject is the cheaper one."""
+    """CPU of the subject divided by CPU of the reference, by side: below 1 the subject is the cheaper one.
+
+    `rate` is the same quotient of the rates.
+    """
 
     workload: str
     subject: str
     reference: str
     cpu: Mapping[str, float]
+    rate: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +71,7 @@ class Report:
                     ours, theirs = cells.get((workload.name, subject)), cells.get((workload.name, reference))
                     if ours and theirs:
                         cpu = {side: ours.cpu_us[side] / theirs.cpu_us[side] for side in self.table.sides}
-                        found.append(Ratio(workload.name, subject, reference, cpu))
+                        found.append(Ratio(workload.name, subject, reference, cpu, ours.rate / theirs.rate))
         return found
 
     def runtimes(self) -> str:
@@ -99,6 +105,7 @@ class Report:
             rate=median(sample.rate for sample in samples),
             p50_us=_median_or_none(sample.p50_us for sample in samples),
             p99_us=_median_or_none(sample.p99_us for sample in samples),
+            cores=median(sample.rate * sum(sample.cpu_us.values()) / 1e6 for sample in samples),
         )
 
 

@@ -12,6 +12,8 @@ from .peers import (
     ADAPTER_ASYNCIO,
     ADAPTER_BLOCKING,
     ADAPTER_TRIO,
+    BLOCKING,
+    BLOCKING_PYPY,
     GRPCIO,
     GRPCIO_BLOCKING,
     GRPCLIB,
@@ -22,9 +24,15 @@ from .peers import (
     LINK_GRPCLIB,
     LINK_PYPY,
     LINK_TRIO,
+    LOADED,
+    LOADED_NATIVE,
+    MESSAGES,
+    MESSAGES_GRPCIO,
     OBSERVED,
     ORBIT_ASYNCIO,
     ORBIT_TRIO,
+    POOL_OF_ONE,
+    POOL_OF_TEN,
     PYPY_ASYNCIO,
     PYPY_TRIO,
     TLS_ASYNCIO,
@@ -36,14 +44,22 @@ from .peers import (
 from .workloads import (
     ACTOR_PING_PONG,
     ACTOR_PIPELINED,
+    EIGHT_THREADS,
+    H2LOAD,
+    H2LOAD_ONE,
+    H2LOAD_SPREAD,
     HUGE_PIPELINED,
     HUGE_UNARY,
     INVOCATION,
+    KILOBYTE,
     LARGE_PIPELINED,
+    MESSAGE_ONE_BY_ONE,
+    MESSAGE_UNARY,
     ONE_BY_ONE,
     ONE_THREAD,
     PING_PONG,
     PIPELINED,
+    POOLED,
     TEXT_UNARY,
     THREADS,
     UNARY,
@@ -146,13 +162,53 @@ GRPCIO_AIO = Table(
 
 GRPCIO_THREADS = Table(
     name="grpcio-blocking",
-    title="CPU time per call of a blocking client and a thread-pool server, on the adapter and on grpcio",
+    title="CPU time per call of a blocking client and a server with blocking handlers",
     sides=("client", "server"),
-    workloads=(THREADS, ONE_THREAD),
-    peers=(ADAPTER_BLOCKING, GRPCIO_BLOCKING),
-    subjects=(ADAPTER_BLOCKING.name,),
+    workloads=(THREADS, EIGHT_THREADS, ONE_THREAD),
+    peers=(BLOCKING, BLOCKING_PYPY, ADAPTER_BLOCKING, GRPCIO_BLOCKING),
+    subjects=(BLOCKING.name, BLOCKING_PYPY.name, ADAPTER_BLOCKING.name),
     references=(GRPCIO_BLOCKING.name,),
 )
 
-_ALL = (CALLS, LARGE, TLS, COMPRESSION, ACTORS, INVOCATIONS, OBSERVERS, GRPCIO_AIO, GRPCIO_THREADS)
-TABLES = {table.name: table for table in _ALL}
+KILOBYTES = Table(
+    name="kilobyte",
+    title="CPU time per call, 1 kB payload, raw bytes",
+    sides=("client", "server"),
+    workloads=(KILOBYTE,),
+    peers=(ORBIT_ASYNCIO, ORBIT_TRIO, PYPY_ASYNCIO, GRPCIO),
+    subjects=(ORBIT_ASYNCIO.name, ORBIT_TRIO.name, PYPY_ASYNCIO.name),
+    references=(GRPCIO.name,),
+)
+
+GENERATED = Table(
+    name="messages",
+    title="CPU time per call with a generated message of 106 bytes, codec included",
+    sides=("client", "server"),
+    workloads=(MESSAGE_UNARY, MESSAGE_ONE_BY_ONE),
+    peers=(*MESSAGES, MESSAGES_GRPCIO),
+    subjects=tuple(peer.name for peer in MESSAGES),
+    references=(MESSAGES_GRPCIO.name,),
+)
+
+POOL = Table(
+    name="pool",
+    title="CPU time per call through a connection pool, 100-byte payload, raw bytes",
+    sides=("client", "server"),
+    workloads=(POOLED,),
+    peers=(ORBIT_ASYNCIO, *POOL_OF_ONE, *POOL_OF_TEN),
+    subjects=tuple(peer.name for peer in POOL_OF_ONE + POOL_OF_TEN),
+    references=(ORBIT_ASYNCIO.name,),
+)
+
+SERVERS = Table(
+    name="h2load",
+    title="Server CPU time per call under h2load, 100-byte payload, raw bytes",
+    sides=("server",),
+    workloads=(H2LOAD, H2LOAD_SPREAD, H2LOAD_ONE),
+    peers=(*LOADED, LOADED_NATIVE),
+    subjects=tuple(peer.name for peer in LOADED),
+    references=(LOADED_NATIVE.name,),
+)
+
+_CORE = (CALLS, KILOBYTES, GENERATED, POOL, SERVERS, LARGE, TLS, COMPRESSION)
+TABLES = {table.name: table for table in (*_CORE, ACTORS, INVOCATIONS, OBSERVERS, GRPCIO_AIO, GRPCIO_THREADS)}

@@ -30,14 +30,22 @@ def markdown(report: Report) -> str:
     """Return the report as Markdown. The method is described at the top of the benchmark page."""
     blocks = [f"# {report.table.title}", piped(*_cells(report))]
     if report.ratios():
-        blocks += ["Ratios; below 1 is less CPU than the peer.", piped(*_ratios(report))]
+        blocks += ["Ratios of CPU time and of rate; below 1 is less CPU than the peer.", piped(*_ratios(report))]
     blocks.append(_conditions(report))
     return "\n\n".join(blocks) + "\n"
 
 
 def _cells(report: Report) -> tuple[Sequence[str], Rows]:
     titles = {workload.name: workload.title for workload in report.table.workloads}
-    header = ["workload", "peer", *(f"{side} CPU µs" for side in report.table.sides), "rate /s", "p50 µs", "p99 µs"]
+    header = [
+        "workload",
+        "peer",
+        *(f"{side} CPU µs" for side in report.table.sides),
+        "rate /s",
+        "p50 µs",
+        "p99 µs",
+        "cores",
+    ]
     rows = [
         [
             titles[cell.workload],
@@ -46,6 +54,7 @@ def _cells(report: Report) -> tuple[Sequence[str], Rows]:
             f"{cell.rate:,.0f}",
             figure(cell.p50_us),
             figure(cell.p99_us),
+            f"{cell.cores:.2f}",
         ]
         for cell in report.cells()
     ]
@@ -54,10 +63,11 @@ def _cells(report: Report) -> tuple[Sequence[str], Rows]:
 
 def _ratios(report: Report) -> tuple[Sequence[str], Rows]:
     titles = {workload.name: workload.title for workload in report.table.workloads}
-    header = ["workload", "CPU of", "divided by that of", *report.table.sides]
+    header = ["workload", "figure of", "divided by that of", *report.table.sides, "rate"]
     rows = [
         [titles[ratio.workload], ratio.subject, ratio.reference]
         + [f"{ratio.cpu[side]:.2f}" for side in report.table.sides]
+        + [f"{ratio.rate:.2f}"]
         for ratio in report.ratios()
     ]
     return header, _once(rows)

@@ -25,7 +25,6 @@ import anyio
 import anyio.to_thread
 
 from .echo import Connection, Runtime
-from .peers import PEERS
 from .tables import TABLES
 from .workloads import Workload
 
@@ -33,12 +32,18 @@ _FIRST_CALLS = 64
 _WORKLOADS = {workload.name: workload for table in TABLES.values() for workload in table.workloads}
 
 
+def _payload(connection: Connection, workload: Workload) -> Any:
+    convert = getattr(connection, "convert", None)
+    return workload.payload if convert is None else convert(workload.payload)
+
+
 async def _warm(connection: Connection, workload: Workload, seconds: float) -> dict[str, Any]:
     calls, spent, last = _FIRST_CALLS, 0.0, 0.0
     while True:
         start, busy = time.perf_counter(), time.process_time()
-        await workload.drive(connection, workload.payload, calls)
-        last = time.process_time() - busy
+        await workload.drive(connection, _payload(connection, workload), calls)
+        # A load generator works in another process.
+        last = time.perf_counter() - start if isinstance(connection, str) else time.process_time() - busy
         spent += last
         if spent >= seconds:
             return {"rate": calls / (time.perf_counter() - start)}
@@ -46,7 +51,7 @@ async def _warm(connection: Connection, workload: Workload, seconds: float) -> d
 
 
 async def _measure(connection: Connection, workload: Workload, calls: int) -> dict[str, Any]:
-    payload = workload.payload
+    payload = _payload(connection, workload)
     wall, cpu = time.perf_counter(), time.process_time()
     latencies = await workload.drive(connection, payload, calls)
     cpu, wall = time.process_time() - cpu, time.perf_counter() - wall
@@ -99,7 +104,7 @@ async def _client(runtime: Runtime, commands: _Commands, address: str) -> None:
 def main(arguments: Sequence[str]) -> None:
     """Run one side until standard input ends."""
     side, peer_name, *rest = arguments
-    peer = PEERS[peer_name]
+    peer = next(peer for table in TABLES.values() for peer in table.peers if peer.name == peer_name)
     runtime, commands = peer.load(), _Commands()
     if side == "server":
         anyio.run(_server, runtime, commands, backend=peer.backend)

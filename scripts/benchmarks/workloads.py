@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+import struct
+import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,6 +15,7 @@ from typing import Any
 import anyio
 import anyio.to_thread
 
+from .echo import UNARY as UNARY_PATH
 from .echo import Connection, Duplex
 
 Drive = Callable[[Connection, Any, int], Awaitable[list[int]]]
@@ -81,6 +85,20 @@ async def _blocking(call: Any, payload: Any, calls: int, *, threads: int) -> lis
     return latencies
 
 
+async def _h2load(address: Any, payload: bytes, calls: int, *, connections: int, streams: int) -> list[int]:
+    with tempfile.NamedTemporaryFile() as body:
+        body.write(struct.pack(">BI", 0, len(payload)) + payload)
+        body.flush()
+        counts = ["-n", str(calls), "-c", str(min(connections, calls)), "-m", str(streams)]
+        headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+        ran = await anyio.run_process(["h2load", *counts, *headers, "-d", body.name, f"http://{address}{UNARY_PATH}"])
+    # h2load does not read grpc-status, but a failed call has no message.
+    received = re.search(rb"\((\d+)\) data", ran.stdout)
+    if received is None or int(received[1]) != calls * (len(payload) + 5):
+        raise WrongEcho(ran.stdout.decode())
+    return []
+
+
 async def _ping_pong(connection: Connection, payload: Any, calls: int) -> list[int]:
     latencies: list[int] = []
     async with connection.stream() as stream:
@@ -122,8 +140,16 @@ ONE_BY_ONE = Workload("one-by-one", "unary, one at a time", "call", partial(_una
 PING_PONG = Workload("ping-pong", "ping-pong on one bidi stream", "round trip", _ping_pong)
 PIPELINED = Workload("pipelined", "bidi stream, pipelined", "message", _pipelined)
 ONE_THREAD = Workload("one-thread", "unary, one thread", "call", partial(_blocking, threads=1))
+EIGHT_THREADS = Workload("8-threads", "unary, 8 threads, one connection", "call", partial(_blocking, threads=8))
 THREADS = Workload("threads", "unary, 64 threads, one connection", "call", partial(_blocking, threads=64))
+H2LOAD = Workload("h2load", "unary, 64 in flight, one connection", "call", partial(_h2load, connections=1, streams=64))
+H2LOAD_SPREAD = Workload(
+    "h2load-8", "unary, 8 connections, 8 in flight on each", "call", partial(_h2load, connections=8, streams=8)
+)
+H2LOAD_ONE = Workload("h2load-1", "unary, one at a time", "call", partial(_h2load, connections=1, streams=1))
 
+KILOBYTE = replace(UNARY, name="1k-unary", title="unary, 64 in flight", payload_bytes=1_000)
+POOLED = replace(UNARY, name="pooled", title="unary, 64 in flight")
 LARGE_PIPELINED = replace(PIPELINED, name="64k-pipelined", title="64 KiB, bidi stream, pipelined", payload_bytes=65_536)
 HUGE_PIPELINED = replace(PIPELINED, name="1m-pipelined", title="1 MiB, bidi stream, pipelined", payload_bytes=1_048_576)
 HUGE_UNARY = Workload(
@@ -156,15 +182,17 @@ def _actor_message() -> Any:
 ACTOR_PING_PONG = replace(
     PING_PONG, name="actor-ping-pong", title="actor message, ping-pong", make=_actor_message, payload_bytes=106
 )
+MESSAGE_UNARY = replace(UNARY, name="message-unary", make=_actor_message, payload_bytes=106)
+MESSAGE_ONE_BY_ONE = replace(ONE_BY_ONE, name="message-one-by-one", make=_actor_message, payload_bytes=106)
 ACTOR_PIPELINED = replace(
     PIPELINED, name="actor-pipelined", title="actor message, pipelined", make=_actor_message, payload_bytes=106
 )
 
 
-def _text() -> str:
+def _argument() -> str:
     return "x" * 100
 
 
 INVOCATION = replace(
-    UNARY, name="invocation", title="actor invocation, 64 in flight, one link", unit="invocation", make=_text
+    UNARY, name="invocation", title="actor invocation, 64 in flight, one link", unit="invocation", make=_argument
 )

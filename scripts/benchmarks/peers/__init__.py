@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from importlib import import_module, metadata
 from importlib.util import find_spec
-from typing import Literal, cast
+from shutil import which
+from typing import Any, Literal, cast
 
 from ..echo import Runtime
 
@@ -29,6 +30,7 @@ class Peer:
     packages: Sequence[str]
     distribution: str
     on_pypy: bool = False
+    programs: Sequence[str] = ()
 
     def load(self) -> Runtime:
         """Import the runtime."""
@@ -37,8 +39,9 @@ class Peer:
         return cast(Runtime, getattr(module, part) if part else module)
 
     def missing(self) -> list[str]:
-        """Name the packages that are not installed here; imports nothing."""
-        return [] if self.on_pypy else [package for package in self.packages if find_spec(package) is None]
+        """Name the packages and programs that are not installed here; imports nothing."""
+        packages = [] if self.on_pypy else [package for package in self.packages if find_spec(package) is None]
+        return packages + [program for program in self.programs if which(program) is None]
 
     def version(self) -> str:
         """Return the installed version, or say that the source tree is measured as it stands."""
@@ -59,6 +62,24 @@ ADAPTER_ASYNCIO = replace(ORBIT_ASYNCIO, name="orbit_net/grpc.aio on asyncio", m
 ADAPTER_TRIO = replace(ORBIT_TRIO, name="orbit_net/grpc.aio on trio", module="adapter:AIO")
 ADAPTER_BLOCKING = replace(ORBIT_ASYNCIO, name="orbit_net/grpc, blocking", module="adapter:BLOCKING")
 GRPCIO_BLOCKING = replace(GRPCIO, name="grpcio blocking", module="grpcio_blocking")
+
+
+def ours(module: str, suffix: str = "", **fields: Any) -> tuple[Peer, ...]:
+    """Return the runtime ``module`` on asyncio, on trio and on PyPy."""
+    peers = (ORBIT_ASYNCIO, ORBIT_TRIO, PYPY_ASYNCIO)
+    return tuple(replace(peer, name=peer.name + suffix, module=module, **fields) for peer in peers)
+
+
+BLOCKING = replace(ORBIT_ASYNCIO, name="orbit_net/sync", module="orbit_blocking")
+BLOCKING_PYPY = replace(BLOCKING, name="orbit_net/sync (PyPy)", on_pypy=True)
+POOL_OF_ONE = ours("orbit_pool:ONE", ", pool of 1")
+POOL_OF_TEN = ours("orbit_pool:TEN", ", pool of 10")
+MESSAGES = ours("messages:ORBIT", ", betterproto2")
+MESSAGES_GRPCIO = replace(GRPCIO, name="grpcio aio, protobuf in C", module="messages:GRPCIO")
+LOADED = ours("h2load:ORBIT", ", h2load", programs=("h2load",))
+LOADED_NATIVE = Peer(
+    "pygrpc-native", "h2load:NATIVE", "asyncio", ("grpc", "pygrpc_native"), "pygrpc-native", programs=("h2load",)
+)
 
 ACTOR_ASYNCIO = Peer("orbit_net/asyncio, actors", "orbit_actors", "asyncio", ("orbit_net",), "orbit_net")
 ACTOR_TRIO = Peer("orbit_net/trio, actors", "orbit_actors", "trio", ("orbit_net", "trio"), "orbit_net")
@@ -86,10 +107,3 @@ OBSERVED = (
     replace(_OBSERVED, name="with traces, not sampled", module="orbit_observed:NOT_SAMPLED"),
     replace(_OBSERVED, name="with traces, sampled", module="orbit_observed:SAMPLED"),
 )
-
-_ENCODED = (TLS_ASYNCIO, TLS_TRIO, TLS_GRPCLIB, TLS_GRPCIO, GZIP_ASYNCIO, GZIP_TRIO, GZIP_GRPCIO)
-_ACTORS = (ACTOR_ASYNCIO, ACTOR_TRIO, ACTOR_GRPCLIB)
-_LINKS = (LINK_ASYNCIO, LINK_TRIO, LINK_PYPY, LINK_GRPCLIB)
-_ALL = (ORBIT_ASYNCIO, ORBIT_TRIO, PYPY_ASYNCIO, PYPY_TRIO, GRPCLIB, GRPCIO, *_ACTORS, *_LINKS)
-_ADAPTER = (ADAPTER_ASYNCIO, ADAPTER_TRIO, ADAPTER_BLOCKING, GRPCIO_BLOCKING)
-PEERS = {peer.name: peer for peer in _ALL + _ADAPTER + _ENCODED + OBSERVED}

@@ -50,8 +50,4 @@ async def connect(address: str) -> AsyncGenerator[Connection, None]:
             turn = (turn + 1) % 64
             return await refs[turn].invoke("echo", text)
 
-        yield Connection(invoke, _no_stream)
-
-
-def _no_stream() -> Any:
-    raise LookupError("a link is no stream of raw messages")
+        yield Connection(invoke)

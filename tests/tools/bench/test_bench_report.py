@@ -54,12 +54,13 @@ def test_cell_is_the_median_of_its_rounds() -> None:
     cell = _report().cells()[0]
     assert (cell.workload, cell.peer) == ("unary", "orbit_net/asyncio")
     assert cell.cpu_us == {"client": 20.0, "server": 25.0}
+    assert cell.cores == pytest.approx(30_000 * 45e-6)
 
 
 def test_ratio_is_ours_divided_by_theirs() -> None:
     """Below one means less CPU than the peer, on each side by itself."""
     assert _report().ratios()[0] == Ratio(
-        "unary", "orbit_net/asyncio", "grpclib", {"client": pytest.approx(1 / 8), "server": pytest.approx(1 / 6)}
+        "unary", "orbit_net/asyncio", "grpclib", {"client": pytest.approx(1 / 8), "server": pytest.approx(1 / 6)}, 1.0
     )
 
 

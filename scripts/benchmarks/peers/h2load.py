@@ -1,0 +1,31 @@
+"""Servers for the load generator h2load. Their "connection" is just the address."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+
+from ..echo import SERVICE, UNARY
+from . import orbit
+
+
+@asynccontextmanager
+async def _serve_native() -> AsyncGenerator[str, None]:
+    import grpc
+    import pygrpc_native.aio
+
+    from .grpcio_ import _unary
+
+    server = pygrpc_native.aio.server()
+    # Only registered handlers are served by its Rust code.
+    methods = {UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(_unary)}
+    server.add_registered_method_handlers(SERVICE, methods)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    yield f"127.0.0.1:{port}"
+    await server.stop(grace=None)
+
+
+ORBIT = SimpleNamespace(serve=orbit.serve, connect=nullcontext)
+NATIVE = SimpleNamespace(serve=_serve_native, connect=nullcontext)
