@@ -11,8 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-import anyio
-
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
@@ -93,6 +92,7 @@ class DurableActivation(InterleavingActivation):
         "_hook",
         "_joining",
         "_lock",
+        "_now",
         "_overtaken",
         "_owner",
         "_stop_expiry",
@@ -114,6 +114,7 @@ class DurableActivation(InterleavingActivation):
     ) -> None:
         super().__init__(reference, actor_type, settings, claim, running)
         self.host = actor_type.host
+        self._now = current_backend().clock
         self.schema = actor_type.schema
         self.timers = ActorTimers(self)
         self.cached: tuple[str | None, Any, str] | None = None
@@ -127,7 +128,7 @@ class DurableActivation(InterleavingActivation):
         self._joining = False
         """Whether a turn of a transaction may be queued, in which case :meth:`_end_waits` is scheduled."""
         self._overtaken = 0
-        self._used = anyio.current_time()
+        self._used = self._now()
         """The end of the last turn that was not a timer's."""
 
     # --- lifecycle -------------------------------------------------------------------------------
@@ -200,6 +201,11 @@ class DurableActivation(InterleavingActivation):
         _run_all(context.effects)
         return None
 
+    def _is_lost(self) -> bool:
+        # A turn checks several times, so use the faster clock while the lease is valid.
+        claim = self._claim
+        return claim is not None and self._now() >= claim.incarnation.until and super()._is_lost()
+
     # --- the mailbox -----------------------------------------------------------------------------
 
     def add(self, turn: Turn) -> None:
@@ -223,7 +229,7 @@ class DurableActivation(InterleavingActivation):
             self._release(invocation.arguments)
             reply_to.answer(_NULL)
             return
-        turn = Turn(invocation, reply_to, Arrival(header, self._storage.loads, anyio.current_time()))
+        turn = Turn(invocation, reply_to, Arrival(header, self._storage.loads, self._now()))
         if self._holds_lock(header) and self.phase is Phase.CLOSING and not self._is_reentrant(turn):
             self._mailbox.turns.append(turn)  # let the transaction finish
             self._work.set()
@@ -238,7 +244,7 @@ class DurableActivation(InterleavingActivation):
 
     def _end_waits(self) -> None:
         """Fail the queued turns of transactions that may not wait any longer."""
-        now, owner, self._joining = anyio.current_time(), self._owner, False
+        now, owner, self._joining = self._now(), self._owner, False
         for turns in (self._mailbox.turns, self.late):
             kept, failed = [], []
             for turn in turns:
@@ -273,7 +279,7 @@ class DurableActivation(InterleavingActivation):
         if locked:
             return None
         self._overtaken = 0
-        return self._mailbox.take(anyio.current_time())
+        return self._mailbox.take(self._now())
 
     async def _run_turns(self) -> None:
         while not self._is_lost():
@@ -296,11 +302,12 @@ class DurableActivation(InterleavingActivation):
     # --- one turn --------------------------------------------------------------------------------
 
     async def _run_turn(self, turn: Turn) -> None:
-        self._running[self] = turn.invocation.method, anyio.current_time()
+        started = self._now()
+        self._running[self] = turn.invocation.method, started
         arrival: Arrival = turn.arguments
         context = TurnContext(self, (turn,), self._claim, self._storage.snapshot.document, arrival.header)
         calling.set(context)
-        report, started = self._report(turn), anyio.current_time()
+        report = self._report(turn)
         result: InvocationResult | Failure | None = None
         try:
             result = await self._outcome(turn, context)
@@ -312,7 +319,7 @@ class DurableActivation(InterleavingActivation):
             if self._lock is None:
                 self._owner = None
             if not isinstance(turn.reply_to, Tick):
-                self._used = anyio.current_time()
+                self._used = self._now()
             if result is None or not self._try_again(turn, context, result, started):
                 turn.reply_to.answer(self._cancel_result if result is None else result)
             if report is not None:
@@ -517,7 +524,7 @@ class DurableActivation(InterleavingActivation):
             return False
         if not isinstance(result, InvocationFailure) or result.platform != CONFLICT:
             return False
-        host, now, first = self.host, anyio.current_time(), transaction.header.started
+        host, now, first = self.host, self._now(), transaction.header.started
         delay = host.random.uniform(0.5, 1) * min(_GRACE / 2 * 2 ** min(header.attempt, 10), _MAX_BACKOFF)
         deadline = getattr(reply_to, "until", None)
         if deadline is None or deadline == float("inf"):

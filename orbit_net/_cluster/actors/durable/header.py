@@ -59,10 +59,11 @@ class Header(NamedTuple):
 
     def text(self) -> str:
         """Return the wire form."""
-        return write_json(self[:3] if self[3:] == NO_HEADER[3:] else self)
+        return write_json(self[:3] if self[3:] == _RARE else self)
 
 
 NO_HEADER: Final = Header()
+_RARE: Final = NO_HEADER[3:]
 _TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER))
 
 

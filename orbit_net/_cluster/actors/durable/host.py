@@ -65,7 +65,8 @@ class Host:
         """The known re-entrant methods, as actor type and method name."""
         self.reminders = ReminderPoller(self)
         self._tasks = tasks
-        self._timers = timers
+        self.timers = timers
+        """Its ``now`` is the event loop's clock, several times faster than anyio's."""
         self._polling = False
         self._name = ""
         self._numbers = count(1)
@@ -105,7 +106,7 @@ class Host:
 
     def call_later(self, delay: float, function: Callable[[], None]) -> Callable[[], None]:
         """Call ``function`` after ``delay`` seconds; return a function that cancels this."""
-        return partial(self._timers.cancel, self._timers.add(self._timers.now() + delay, _Callback(function)))
+        return partial(self.timers.cancel, self.timers.add(self.timers.now() + delay, _Callback(function)))
 
     def new_id(self) -> str:
         """Return an ID that is unique in the cluster."""

@@ -107,7 +107,7 @@ class DurableSender:
     async def _retried(self, invocation: Invocation, header: Header, timeout: float, via: Sequence[NodeId]) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
         node, attempts = self._host.node, 0
-        deadline = min(anyio.current_time() + timeout, inherited_deadline.get() or inf)
+        deadline = min(self._host.timers.now() + timeout, inherited_deadline.get() or inf)
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         while True:
             try:

@@ -10,8 +10,6 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-import anyio
-
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.durable.document import Snapshot, id_of, read_document
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED, UNKNOWN, Entry
@@ -151,7 +149,7 @@ class Storage:
         self.distrust()
         if transaction is not None:
             transaction.outcomes = outcomes
-        started = anyio.current_time()
+        started = self._host.timers.now()
         try:
             outcomes.update(zip(list(outcomes), await self._host.store.commit(writes), strict=True))
             outcome = "saved"
@@ -170,7 +168,7 @@ class Storage:
             if observed.actors is not None:
                 from orbit_net._cluster.actors.actor_stats import emit_save  # noqa: PLC0415 - few observe
 
-                emit_save(self._reference, len(writes), anyio.current_time() - started, outcome)
+                emit_save(self._reference, len(writes), self._host.timers.now() - started, outcome)
         if document is None:
             self.trusted = trusted
         else:
