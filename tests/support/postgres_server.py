@@ -26,12 +26,13 @@ _USER = {"user": "nobody", "group": 65534, "extra_groups": []} if os.name == "po
 class Postgres:
     """A server whose user ``orbit`` logs in with SCRAM. ``pair`` is its TLS certificate, if it has one."""
 
-    def __init__(self, folder, pair=None):
+    def __init__(self, folder, pair=None, **options):
         self.folder = Path(folder)
         [self.port] = free_ports(1)
         self._process = None
         self._names = count()
         self._options = {"listen_addresses": "127.0.0.1", "unix_socket_directories": folder, "shared_buffers": "32MB"}
+        self._options |= options
         (self.folder / "password").write_text(PASSWORD, "utf-8")
         if pair is not None:
             files = pair.write(self.folder, "server")
@@ -84,13 +85,13 @@ class Postgres:
 
 
 @contextmanager
-def postgres(pair=None):
-    """Run a server; skip the test where none is installed."""
+def postgres(pair=None, **options):
+    """Run a server with these settings; skip the test where none is installed."""
     pytest.importorskip("pg8000")
     if not _FOUND:
         pytest.skip("no PostgreSQL here: install it with 'apt-get install postgresql', or set $POSTGRES_BIN")
     with tempfile.TemporaryDirectory(prefix="orbit-postgres-", ignore_cleanup_errors=True) as folder:
-        server = Postgres(folder, pair)
+        server = Postgres(folder, pair, **options)
         try:
             server.start()
             yield server

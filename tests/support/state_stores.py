@@ -22,7 +22,8 @@ _namespaces = count()
 @pytest.fixture(scope="session")
 def postgres_server(site):
     """One server for all tests; each uses a namespace or a database of its own."""
-    with postgres(site.server) as server:
+    # A crash of the process loses nothing without fsync, and recovery would sync every file of every database.
+    with postgres(site.server, fsync="off") as server:
         yield server
 
 

@@ -35,7 +35,8 @@ for name in ("pread", "pwrite", "fdatasync"):
 MODULES = """
 import importlib, pkgutil
 import orbit_net
-OPTIONAL = {"betterproto2_compiler", "grpc_tools", "google", "opentelemetry", "prometheus_client", "rich", "typer"}
+OPTIONAL = {"betterproto2_compiler", "grpc_tools", "google"}
+OPTIONAL |= {"opentelemetry", "pg8000", "prometheus_client", "rich", "typer"}
 for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net."):
     if module.name.endswith("__main__"):
         continue

@@ -11,6 +11,7 @@ from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.node import NodeConfig, OrbitNode
 from support.bank_node import Counter
 from support.etcd_server import free_ports
+from support.state_stores import new_namespace
 from support.wallets import Wallet
 
 pytestmark = pytest.mark.anyio
@@ -70,11 +71,13 @@ async def test_state_survives_a_restart_and_is_not_abandoned_by_a_change_of_stor
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("kind", ["etcd", "postgres"])
-async def test_transfer_survives_a_restart_on_an_outside_store(etcd_member, postgres_server, anyio_backend, kind):
-    etcd = {"directory": {"kind": "etcd", "endpoints": [etcd_member.endpoint], "prefix": f"/{anyio_backend}"}}
-    postgres = {"state": {"postgres": postgres_server.url(postgres_server.new_database())}}
+async def test_transfer_survives_a_restart_on_an_outside_store(etcd_member, postgres_server, kind):
+    node = {"name": "a", "listen": "127.0.0.1:0", "namespace": new_namespace()}
+    etcd = {"directory": {"kind": "etcd", "endpoints": [etcd_member.endpoint]}}
+    postgres = {"state": {"postgres": postgres_server.url("postgres")}}
+    config = NodeConfig.load(environment={}, node=node, **(etcd if kind == "etcd" else postgres))
     for expected in (2, 4):
-        async with OrbitNode(config_of(**(etcd if kind == "etcd" else postgres))) as node:
+        async with OrbitNode(config) as node:
             node.register(Wallet)
             await node.actors.actor(Wallet, "ann").deposit(5)
             await node.actors.actor(Wallet, "ann").pay(["bob"], 2)

@@ -49,13 +49,15 @@ async def test_nodes_that_start_together_create_the_tables_once(postgres_server)
 
 async def test_tls_modes(postgres_server, site, tmp_path):
     (tmp_path / "other.crt").write_bytes(site.stranger.pem)
-    encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE datname = '{}'"
+    encrypted = (
+        "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'orbit_net' "
+        "ORDER BY backend_start DESC LIMIT 1"
+    )
     modes = {"": "t", "?sslmode=disable": "f", f"?sslmode=verify-full&sslrootcert={site.ca}": "t"}
     for query, expected in (modes | {f"?host={postgres_server.folder}": "f"}).items():
-        database = postgres_server.new_database()
-        async with on(postgres_server.url(database, query)) as store:
+        async with on(postgres_server.url("postgres", query)) as store:
             await store.prepare()
-            assert postgres_server.sql(encrypted.format(database)) == expected
+            assert postgres_server.sql(encrypted) == expected
     for query, text in [
         (f"?sslrootcert={tmp_path}/other.crt", "certificate verify failed"),
         ("?sslmode=verify-ca", "certificate verify failed"),
@@ -110,9 +112,10 @@ async def test_store_reconnects_after_a_crash_of_the_server(postgres_server):
 
 
 async def test_pool_is_limited(postgres_server):
-    database = postgres_server.new_database()
-    async with on(postgres_server.url(database), connections=2) as store:
+    since = postgres_server.sql("SELECT now()")
+    ours = f"application_name = 'orbit_net' AND backend_start > '{since}'"
+    async with on(postgres_server.url("postgres"), connections=2) as store:
         async with anyio.create_task_group() as tasks:
             for _ in range(20):
                 tasks.start_soon(lambda: store.scan(limit=1))
-        assert int(postgres_server.sql(f"SELECT count(*) FROM pg_stat_activity WHERE datname = '{database}'")) <= 2
+        assert postgres_server.sql(f"SELECT count(*) FROM pg_stat_activity WHERE {ours}") in ("1", "2")

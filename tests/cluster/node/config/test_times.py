@@ -59,7 +59,7 @@ def settings_classes():
     seen = set()
     for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net."):
         # The keys of a node are checked by their own table (tests/cluster/node/test_keys.py).
-        others = any(name in module.name for name in (".compiler", ".node", ".telemetry"))
+        others = any(name in module.name for name in (".compiler", ".node", ".postgres", ".telemetry"))
         if others or ".proto" in module.name or module.name.endswith("__main__"):
             continue
         for thing in vars(importlib.import_module(module.name)).values():
