@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 _INLINE_STREAMS: Final = 2
 """Up to this many open streams, writes are inline. With more, batching in the task is cheaper."""
-_PART_STREAMS: Final = 16
-"""A batch is written in parts: whenever half of the open streams, or 16 of them, have output.
+_PART_STREAMS: Final = 32
+"""A batch is written in parts: whenever half of the open streams, or 32 of them, have output.
 
 The task runs only after all calls that are ready. If it wrote the whole batch then, the peer would wait until that
 moment and we would wait for its whole answer, so that the two would never work at the same time.

@@ -101,7 +101,7 @@ async def test_a_unary_request_leaves_in_one_write(interceptors):
             assert writer.writes - before <= 21
 
 
-@pytest.mark.parametrize(("calls", "parts"), [(4, 2), (8, 2), (64, 4), (96, 6)])
+@pytest.mark.parametrize(("calls", "parts"), [(4, 2), (8, 2), (64, 2), (96, 3)])
 async def test_a_batch_of_calls_leaves_in_parts(calls, parts):
     """So that the peer works on the first part while the rest is prepared; and not one by one, which costs more."""
     async with Server([Echo()], codec=RawCodec()) as server:
