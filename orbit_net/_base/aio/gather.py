@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import operator
+import sys
+from collections import deque
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import anyio
 
 from orbit_net._base.aio.user_errors import escaping
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+
+Item = TypeVar("Item")
 
 
 async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
@@ -42,3 +47,21 @@ async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[t
             raise escaped[0]
         finally:
             del escaped[:]
+
+
+async def for_all(task: Callable[[Item], Awaitable[None]], items: Sequence[Item], limit: int = sys.maxsize) -> None:
+    """Like :func:`gather`, for ``task(item)``, with at most ``limit`` running at a time.
+
+    Items whose task never waits are handled one after another. Tasks for the rest start only when one does wait.
+    """
+    left = deque(items)
+
+    async def work() -> None:
+        while left:
+            await task(left.popleft())
+
+    async def add_workers() -> None:  # first runs when the calling task waits, or has finished
+        if left:
+            await gather(work, [()] * min(len(left), limit - 1))
+
+    await (work() if len(left) < 2 or limit < 2 else gather(operator.call, [(work,), (add_workers,)]))

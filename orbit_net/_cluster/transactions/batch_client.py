@@ -410,7 +410,7 @@ class PostedBroadcast:
                     f"a batched transaction response has {len(answer.results)} results for {len(targets)} target actors"
                 )
             return {
-                target: delivery_of(result, TargetConverter.to_proto(target), self._message)
+                target: delivery_of(result, target, self._message)
                 for target, result in zip(self._in_order(targets), answer.results, strict=True)
             }
         except DecodeError as error:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.gather import for_all, gather
 from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import Openable, TaskOwner
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
@@ -167,21 +167,21 @@ class GrpcTransactionMessageSender(Openable):
         # Coordinators are addressed by node; they are not in the actor directory.
         where = await self._lookup.resolve_addressable(target) if node is None else node
         stub = await self._stub(where, self._retries[type(message)])
-        name = TargetConverter.to_proto(target)
         request = TransactionMessageRequest(
             sender_node_id=str(self.node_id),
-            target_actor_type=name.actor_type,
-            target_actor_key=name.actor_key,
+            target_actor_type=target.addressable_type,
+            target_actor_key=str(target.key),
             message=TransactionMessageConverter.to_proto(message),
             timeout_ms=self._milliseconds(timeout),
             inline_reply=True,
+            accepts_agreed=True,
         )
         call = stub.send_transaction_message(request, timeout=_seconds(timeout))
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
         manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
         response = await (self._by_hand(message.transaction_id, call) if manual else call)
-        delivery = delivery_of(response, name, message)
+        delivery = delivery_of(response, target, message)
         if _log.isEnabledFor(logging.DEBUG):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
             extra = {"message_type": kind, "actor": str(target), "peer": str(where), "milliseconds": took}
@@ -288,9 +288,7 @@ class GrpcTransactionMessageSender(Openable):
             except OrbitError as error:
                 found[target] = Delivery(error)
 
-        unknown = [target for target, place in places.items() if place is None]
-        if unknown:
-            await gather(resolve, [(target,) for target in unknown])
+        await for_all(resolve, [target for target, place in places.items() if place is None])
         groups: dict[NodeId, list[AddressableReference]] = {}
         for target, place in places.items():
             if place is not None:
@@ -332,10 +330,11 @@ class GrpcTransactionMessageSender(Openable):
                 message=TransactionMessageConverter.to_proto(message),
                 timeout_ms=self._milliseconds(timeout),
                 inline_reply=True,
+                accepts_agreed=True,
             )
             call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout))
             response = await (call if message.transaction_id.log_id else self._by_hand(message.transaction_id, call))
-            deliveries = deliveries_of(response, request.targets, message)
+            deliveries = deliveries_of(response, targets, message)
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
             error = contained(raised, node, _log)
             _log.debug("failed to send %s to %s: %s", type(message).__name__, node, error)

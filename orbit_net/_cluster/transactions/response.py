@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
+from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
+from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import Delivery
 from orbit_net.errors import DecodeError, TransactionRefused
 
@@ -12,38 +14,63 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import (
         BroadcastMessageResponse,
-        Target,
         TransactionMessageProto,
         TransactionMessageResponse,
     )
 
 
-def delivery_of(response: TransactionMessageResponse, target: Target, message: TransactionMessage) -> Delivery:
+_YES: Final = TransactionVote.yes()
+
+
+def is_agreement(reply: TransactionMessage | None, message: TransactionMessage) -> bool:
+    """Return whether ``reply`` to ``message`` is the usual one, for which a response only sets ``agreed``."""
+    if type(reply) is Acknowledge:
+        return reply.success and reply.error is None and type(message) in (Commit, Abort)
+    return type(reply) is Vote and reply.vote == _YES and type(message) is Prepare
+
+
+def _agreement(target: AddressableReference, message: TransactionMessage) -> TransactionMessage:
+    if type(message) in (Commit, Abort):
+        return Acknowledge(message.transaction_id, as_text(target))
+    if type(message) is Prepare:
+        return Vote(message.transaction_id, as_text(target), _YES)
+    raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {type(message).__name__}")
+
+
+def delivery_of(
+    response: TransactionMessageResponse, target: AddressableReference, message: TransactionMessage
+) -> Delivery:
     """Return the outcome of a message for one target. Raises :class:`DecodeError`."""
-    reply = None if response.reply is None else _reply(response.reply, target, message)
+    if response.reply is not None:
+        reply = _reply(response.reply, target, message)
+    else:
+        reply = _agreement(target, message) if response.agreed else None
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
     return Delivery(error, reply, response.processing_time_ms / 1_000)
 
 
-def _reply(part: TransactionMessageProto, target: Target, message: TransactionMessage) -> TransactionMessage:
+def _reply(
+    part: TransactionMessageProto, target: AddressableReference, message: TransactionMessage
+) -> TransactionMessage:
     """Decode a target's reply. Raises :class:`DecodeError` if it is from another actor or transaction."""
     reply = TransactionMessageConverter.from_proto(part)
     spoken = part.vote if part.vote is not None else part.acknowledge
     if spoken is not None and (spoken.participant_type, spoken.participant_key) != (
-        target.actor_type,
-        target.actor_key,
+        target.addressable_type,
+        str(target.key),
     ):
         named = f"{spoken.participant_type}/{spoken.participant_key}"
-        raise DecodeError(f"expected a reply from {target.actor_type}/{target.actor_key}, got one from {named}")
+        raise DecodeError(f"expected a reply from {target}, got one from {named}")
     if reply.transaction_id != message.transaction_id:
         raise DecodeError(f"expected a reply for {message.transaction_id}, got one for {reply.transaction_id}")
     return reply
 
 
 def deliveries_of(
-    response: BroadcastMessageResponse, targets: Sequence[Target], message: TransactionMessage
+    response: BroadcastMessageResponse, targets: Sequence[AddressableReference], message: TransactionMessage
 ) -> list[Delivery] | None:
     """Return the outcome for each target, or None if the response does not identify the failed ones."""
     number = len(targets)

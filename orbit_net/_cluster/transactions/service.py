@@ -11,7 +11,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
-from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.gather import for_all
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
@@ -38,6 +38,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
+from orbit_net._cluster.transactions.response import is_agreement
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
@@ -151,7 +152,7 @@ class TransactionService(TransactionServiceBase):
         if self._elsewhere(reference, message):
             raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
         [own] = for_each(message, [reference])
-        return await self._deliver(reference, own, sender, inline=request.inline_reply)
+        return await self._deliver(reference, own, sender, request)
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
         """Deliver one two-phase commit message to several actors concurrently, and return each one's result.
@@ -166,13 +167,12 @@ class TransactionService(TransactionServiceBase):
         named = {(each.actor_type, each.actor_key): each for each in request.targets}
         targets = list(map(target_of, named.values()))
         answers: dict[tuple[str, str], TransactionMessageResponse] = {}
-        left = iter(zip(named, targets, for_each(message, targets), strict=True))
 
-        async def deliver() -> None:
-            for name, target, own in left:  # the workers share this iterator
-                answers[name] = await self._deliver(target, own, sender, inline=request.inline_reply)
+        async def deliver(row: tuple[tuple[str, str], AddressableReference, TransactionMessage]) -> None:
+            name, target, own = row
+            answers[name] = await self._deliver(target, own, sender, request)
 
-        await gather(deliver, [()] * max(1, min(len(targets), _CONCURRENT_TARGETS)))
+        await for_all(deliver, list(zip(named, targets, for_each(message, targets), strict=True)), _CONCURRENT_TARGETS)
         results = [answers[each.actor_type, each.actor_key] for each in request.targets]
         failed = [
             f"{each.actor_type}/{each.actor_key}: {result.error_message}"
@@ -246,10 +246,14 @@ class TransactionService(TransactionServiceBase):
         return ours and self.participants.find(target) is None
 
     async def _deliver(
-        self, target: AddressableReference, message: TransactionMessage, sender: NodeId, *, inline: bool
+        self,
+        target: AddressableReference,
+        message: TransactionMessage,
+        sender: NodeId,
+        request: TransactionMessageRequest | BroadcastMessageRequest,
     ) -> TransactionMessageResponse:
         """Deliver a message to one target and return the result. The target's errors are reported, not raised."""
-        began = self._clock()
+        began, inline = self._clock(), request.inline_reply
         reply: TransactionMessage | None = None
         try:
             reply = await self._dispatch(target, message, sender)
@@ -264,11 +268,13 @@ class TransactionService(TransactionServiceBase):
             if self._serving:  # otherwise the cause was already logged once
                 _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=True)
             error = f"{target} failed"
+        agreed = inline and request.accepts_agreed and is_agreement(reply, message)
         return TransactionMessageResponse(
             success=not error,
             error_message=error,
             processing_time_ms=int((self._clock() - began) * 1_000),
-            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None else None,
+            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None and not agreed else None,
+            agreed=agreed,
         )
 
     async def _dispatch(

@@ -1,11 +1,15 @@
 """TransactionService, asked as any peer asks: messages in, responses out."""
 
+from dataclasses import replace
+
+import anyio
 import pytest
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
 from orbit_net._cluster.transactions.report import Report
+from orbit_net._cluster.transactions.response import delivery_of
 from orbit_net.errors import NodeNotFound, TransactionInDoubt, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, NoKey, StringKey
 from orbit_net.proto.orbit.transactions import (
@@ -160,6 +164,40 @@ async def test_each_order_reaches_its_participant():
     assert reply_of(await service.send_transaction_message(request(Commit(ID)))) == Acknowledge(ID, A)
     assert reply_of(await service.send_transaction_message(request(Abort(ID, "why")))) == Acknowledge(ID, A)
     assert one.heard == [("prepare", ["1", "3"], 2.5), ("commit",), ("abort", "why")]
+
+
+@pytest.mark.parametrize("message", [Prepare(ID, (operation("1"),)), Commit(ID), Abort(ID), QueryStatus(ID)])
+@pytest.mark.parametrize("fails", [None, TransactionRefused("no")])
+async def test_agreed_stands_for_the_usual_reply(message, fails):
+    """The sender gets the same outcome either way. Nodes of earlier releases do not ask for the short form."""
+    service = serving((A, Recorder(fails)), clock=lambda: 0.0)
+    full = await service.send_transaction_message(request(message))
+    short = await service.send_transaction_message(replace(request(message), accepts_agreed=True))
+    assert delivery_of(short, A, message).reply == delivery_of(full, A, message).reply
+    usual = fails is None and not isinstance(message, QueryStatus)
+    assert (full.agreed, short.agreed, short.success) == (False, usual, full.success)
+    assert short.reply == (None if usual else full.reply)
+
+
+async def test_a_broadcast_starts_tasks_only_for_participants_that_wait():
+    tasks, all_here = [], anyio.Event()
+
+    class Participant:
+        async def commit(self, transaction_id):
+            tasks.append(anyio.get_current_task().id)
+
+        async def abort(self, transaction_id, reason):
+            await self.commit(transaction_id)
+            if len(tasks) == len(targets):
+                all_here.set()
+            await all_here.wait()
+
+    targets = [AddressableReference("Account", StringKey(str(number))) for number in range(30)]
+    service = serving(*((target, Participant()) for target in targets))
+    for message, expected in ((Commit(ID), 1), (Abort(ID), 30)):
+        tasks.clear()
+        assert (await service.broadcast_transaction_message(broadcast(message, *targets))).successful_sends == 30
+        assert len(set(tasks)) == expected
 
 
 async def test_participants_are_found_by_their_text():

@@ -169,6 +169,9 @@ class BroadcastMessageRequest(
     inline_reply: "bool" = _pb.field(100, "bool")
     """Whether the sender takes what the actors say to it in the response."""
 
+    accepts_agreed: "bool" = _pb.field(101, "bool")
+    """Whether the sender also understands `agreed` in the results."""
+
 
 @dataclass(eq=False, repr=False)
 class BroadcastMessageResponse(
@@ -424,6 +427,9 @@ class TransactionMessageRequest(
     inline_reply: "bool" = _pb.field(100, "bool")
     """Whether the sender takes what the actor says to it in the response; otherwise it is sent as a message of its own."""
 
+    accepts_agreed: "bool" = _pb.field(101, "bool")
+    """Whether the sender also understands `agreed` in the response."""
+
 
 @dataclass(eq=False, repr=False)
 class TransactionMessageResponse(
@@ -442,6 +448,9 @@ class TransactionMessageResponse(
 
     reply: "TransactionMessageProto | None" = _pb.field(100, "message", optional=True)
     """What the actor says to the message, if inline_reply was set: a vote, an acknowledgement or a state."""
+
+    agreed: "bool" = _pb.field(101, "bool")
+    """In place of `reply`: a plain yes to a Prepare, or the successful acknowledgement of a Commit or an Abort."""
 
 
 @dataclass(eq=False, repr=False)
