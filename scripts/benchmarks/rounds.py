@@ -85,11 +85,12 @@ def _measure(peer: Peer, workload: Workload, plan: Plan, client: Worker, server:
     before = server.ask(limit=limit, do="cpu")["cpu"]
     result = client.ask(limit=limit, do="measure", workload=workload.name, calls=calls)
     after = server.ask(limit=limit, do="cpu")["cpu"]
+    units = calls * peer.units
     return Sample(
         workload=workload.name,
         peer=peer.name,
-        cpu_us={"client": result["cpu"] / calls * 1e6, "server": (after - before) / calls * 1e6},
-        rate=calls / result["wall"],
+        cpu_us={"client": result["cpu"] / units * 1e6, "server": (after - before) / units * 1e6},
+        rate=units / result["wall"],
         p50_us=result["p50"],
         p99_us=result["p99"],
     )

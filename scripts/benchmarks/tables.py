@@ -14,6 +14,7 @@ from .peers import (
     ADAPTER_TRIO,
     BLOCKING,
     BLOCKING_PYPY,
+    BROADCASTERS,
     GRPCIO,
     GRPCIO_BLOCKING,
     GRPCLIB,
@@ -35,6 +36,7 @@ from .peers import (
     POOL_OF_TEN,
     PYPY_ASYNCIO,
     PYPY_TRIO,
+    SENDERS,
     TLS_ASYNCIO,
     TLS_GRPCIO,
     TLS_GRPCLIB,
@@ -200,6 +202,16 @@ POOL = Table(
     references=(ORBIT_ASYNCIO.name,),
 )
 
+SENDER = Table(
+    name="sender",
+    title="CPU time per transaction message, and per target of a broadcast to 30 actors, codec included",
+    sides=("client", "server"),
+    workloads=(POOLED,),
+    peers=(ORBIT_ASYNCIO, *SENDERS, *BROADCASTERS),
+    subjects=tuple(peer.name for peer in SENDERS + BROADCASTERS),
+    references=(ORBIT_ASYNCIO.name,),
+)
+
 SERVERS = Table(
     name="h2load",
     title="Server CPU time per call under h2load, 100-byte payload, raw bytes",
@@ -210,5 +222,5 @@ SERVERS = Table(
     references=(LOADED_NATIVE.name,),
 )
 
-_CORE = (CALLS, KILOBYTES, GENERATED, POOL, SERVERS, LARGE, TLS, COMPRESSION)
+_CORE = (CALLS, KILOBYTES, GENERATED, POOL, SENDER, SERVERS, LARGE, TLS, COMPRESSION)
 TABLES = {table.name: table for table in (*_CORE, ACTORS, INVOCATIONS, OBSERVERS, GRPCIO_AIO, GRPCIO_THREADS)}

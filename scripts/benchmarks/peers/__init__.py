@@ -31,6 +31,8 @@ class Peer:
     distribution: str
     on_pypy: bool = False
     programs: Sequence[str] = ()
+    units: int = 1
+    """Units of work in one call, such as the targets of a broadcast. CPU time and rate are per unit."""
 
     def load(self) -> Runtime:
         """Import the runtime."""
@@ -74,6 +76,8 @@ BLOCKING = replace(ORBIT_ASYNCIO, name="orbit_net/sync", module="orbit_blocking"
 BLOCKING_PYPY = replace(BLOCKING, name="orbit_net/sync (PyPy)", on_pypy=True)
 POOL_OF_ONE = ours("orbit_pool:ONE", ", pool of 1")
 POOL_OF_TEN = ours("orbit_pool:TEN", ", pool of 10")
+SENDERS = ours("orbit_transactions:SEND", ", send_message")
+BROADCASTERS = ours("orbit_transactions:BROADCAST", ", broadcast_message", units=30)
 MESSAGES = ours("messages:ORBIT", ", betterproto2")
 MESSAGES_GRPCIO = replace(GRPCIO, name="grpcio aio, protobuf in C", module="messages:GRPCIO")
 LOADED = ours("h2load:ORBIT", ", h2load", programs=("h2load",))
