@@ -134,7 +134,7 @@ def test_threads_that_come_and_go_never_run_the_loop_together(thread):
 
 
 PROGRAM = """
-import os, random, signal, subprocess, sys, threading
+import contextlib, os, queue, random, signal, subprocess, sys, threading
 from orbit_net import sync
 from support.blocking import BlockingEchoStub
 from support.echo import RawCodec
@@ -180,16 +180,24 @@ def test_ctrl_c_never_interrupts_the_loop_itself():
         stub.unary(b"x")
     except KeyboardInterrupt:
         print("raised")
+    delays, handled = queue.SimpleQueue(), []
+    def interrupt():
+        while True:
+            threading.Event().wait(delays.get())
+            os.kill(os.getpid(), signal.SIGINT)
+    def handler(*_):
+        handled.append(True)
+        raise KeyboardInterrupt
+    signal.signal(signal.SIGINT, handler)
+    sys.unraisablehook = id  # Python drops an exception that interrupts a finalizer
+    threading.Thread(target=interrupt, daemon=True).start()
     chance = random.Random(1)
     for number in range(100):
-        timer = threading.Timer(chance.uniform(0, 0.003), os.kill, (os.getpid(), signal.SIGINT))
-        try:
-            timer.start()
-            while True:
+        with contextlib.suppress(KeyboardInterrupt):
+            delays.put(chance.uniform(0, 0.003))
+            while len(handled) == number:
                 assert stub.unary(b"%d" % number, metadata={"x-number": str(number)}) == b"%d" % number
-        except KeyboardInterrupt:
-            timer.join()
-    print(signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+    print(signal.getsignal(signal.SIGINT) is handler)
     print(borrowed() and stub.channel.at_home()[1].subchannel.connection is connection)
 """
     assert output_of(PROGRAM + program) == ["True", "deferred", "raised", "True", "True"]
