@@ -1,4 +1,4 @@
-"""Generate orbit_net/proto from protos/, and what the example and the tests of the codec use (``make gen``)."""
+"""Generate orbit_net/proto from protos/, and what the examples and the tests of the codec use (``make gen``)."""
 
 import sys
 from pathlib import Path
@@ -13,6 +13,7 @@ from orbit_net.compiler.frontend.writer import serialize  # noqa: E402
 from orbit_net.compiler.inputs import find_inputs  # noqa: E402
 
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
+LIBRARY = ROOT / "docs" / "examples" / "library"
 CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
 
@@ -33,6 +34,7 @@ if __name__ == "__main__":
     sys.exit(
         _generate(ROOT / "protos", ROOT / "orbit_net" / "proto", "--prune")
         or _generate(EXAMPLE, EXAMPLE / "generated")
+        or _generate(LIBRARY, LIBRARY / "generated")
         or _generate(CODEC, CODEC_OUT)
         or _describe("everything/v1/everything.proto", CODEC_OUT / "everything.binpb")
     )

@@ -81,6 +81,12 @@ def _descriptors(module: str, names: Names) -> str:
         f"        from .{module} import FILES",
         "",
         "        return FILES",
+        "",
+        f"    def __comments__(self) -> {builtin('dict')}[{builtin('str')}, {builtin('str')}]:",
+        '        """Return the comments in those files by full name, for the OpenAPI document."""',
+        f"        from .{module} import COMMENTS",
+        "",
+        "        return COMMENTS",
     ]
     return "\n".join(lines)
 

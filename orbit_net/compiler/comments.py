@@ -8,17 +8,29 @@ from typing import TYPE_CHECKING
 from orbit_net._base.log.escape import printable
 
 from .frontend.locations import comments_of
+from .frontend.tree import Enum, Field, Message, Method, Service
 
 if TYPE_CHECKING:
-    from .frontend.tree import Node
+    from collections.abc import Iterable
 
-__all__ = ["docstring", "full_comment", "main_comment"]
+    from .frontend.tree import File, Node
+
+__all__ = ["comments_by_name", "docstring", "full_comment", "main_comment"]
+
+_GOOGLE = ("google/api/", "google/protobuf/", "google/rpc/", "google/type/")
 
 
 def main_comment(node: Node) -> str:
     """Return the comment before a declaration, else the one after it, else an empty text."""
     _, leading, trailing = comments_of(node)
     return _stripped(leading) or _stripped(trailing)
+
+
+def comments_by_name(files: Iterable[File]) -> dict[str, str]:
+    """Return the comments that an OpenAPI document shows, by full name. Those in Google's own files are left out."""
+    nodes = (node for file in files if not file.name.startswith(_GOOGLE) for node in file.walk())
+    kinds = (Service, Method, Message, Field, Enum)
+    return {node.full_name: text for node in nodes if isinstance(node, kinds) and (text := main_comment(node))}
 
 
 def full_comment(node: Node) -> str:

@@ -105,7 +105,7 @@ def test_rpcs_with_two_underscores() -> None:
         class Empty(original):
             """Has what the interpreter gives each class, which is more from 3.13 on."""
 
-        own = {"__mapping__", "__descriptors__", *vars(Empty)}
+        own = {"__mapping__", "__descriptors__", "__comments__", *vars(Empty)}
         assert set(vars(cls)) <= renamed | own
         assert cls.__init__ is original.__init__
 

@@ -62,12 +62,13 @@ def test_the_tests_of_an_example(folder):
 def test_every_example_is_on_the_page():
     """A program that the page does not name is not run."""
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
-    assert programs == {*EXAMPLES, "greeter/test_greeter.py"}
+    assert programs == {*EXAMPLES, "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
 
 
 @pytest.mark.slow
-def test_the_generated_code_is_that_of_the_proto(capsys):
+@pytest.mark.parametrize("name", ["greeter", "library"])
+def test_the_generated_code_is_that_of_the_proto(name, capsys):
     """What is committed beside the proto is what it gives today."""
-    greeter = FOLDER / "greeter"
-    command = ["gen", f"--proto-path={greeter}", f"--out={greeter / 'generated'}", "--check"]
-    assert main([*command, str(greeter / "greeter.proto")]) == 0, capsys.readouterr().err
+    folder = FOLDER / name
+    command = ["gen", f"--proto-path={folder}", f"--out={folder / 'generated'}", "--check"]
+    assert main([*command, str(folder / f"{name}.proto")]) == 0, capsys.readouterr().err

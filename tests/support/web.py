@@ -175,6 +175,7 @@ class AsgiClient(Client):
             (name.encode(), value.encode()) for name, value in {"content-length": str(len(body)), **headers}.items()
         ]
         scope = {"type": "http", "method": method, "path": path, "query_string": query.encode(), "headers": fields}
+        scope["raw_path"] = path.encode()
         events, sent = [{"type": "http.request", "body": body}], []
         self._sent, self._gone, self._done = sent, anyio.Event(), anyio.Event()
 

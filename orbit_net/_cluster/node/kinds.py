@@ -73,14 +73,15 @@ class ValueKind(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A non-empty string. ``check`` may reject it by raising :class:`ConfigurationError`."""
+    """A string, non-empty unless ``empty``. ``check`` may reject it by raising :class:`ConfigurationError`."""
 
     allowed: str = "text that is not empty"
     check: Callable[[str], object] | None = None
+    empty: bool = False
 
     def read(self, value: Any) -> str:
         """Return the text."""
-        if not isinstance(value, str) or not value:
+        if not isinstance(value, str) or not (value or self.empty):
             raise WrongValue(value, self.allowed)
         if self.check is not None:
             try:

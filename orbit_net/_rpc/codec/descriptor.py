@@ -1,4 +1,4 @@
-"""A minimal subset of ``google/protobuf/descriptor.proto``, for symbol names and the options of methods.
+"""A minimal subset of ``google/protobuf/descriptor.proto``, for symbol names, REST routes and OpenAPI.
 
 The messages are written by hand: google.protobuf is not a dependency, and the whole of descriptor.proto is 30 messages.
 """
@@ -12,6 +12,8 @@ import betterproto2
 
 NO_SIDE_EFFECTS: Final = 1
 """The ``idempotency_level`` of a method that is safe to call with GET."""
+IDEMPOTENT: Final = 2
+"""The ``idempotency_level`` of a method that may be repeated, but may have side effects."""
 
 
 @dataclass(eq=False, repr=False)
@@ -30,12 +32,33 @@ class EnumDescriptor(betterproto2.Message):
 
 
 @dataclass(eq=False, repr=False)
+class FieldOptions(betterproto2.Message):
+    """``google.protobuf.FieldOptions``."""
+
+    deprecated: bool = betterproto2.field(3, betterproto2.TYPE_BOOL)
+
+
+@dataclass(eq=False, repr=False)
 class FieldDescriptor(betterproto2.Message):
     """``google.protobuf.FieldDescriptorProto``; an ``extendee`` makes it an extension."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
     extendee: str = betterproto2.field(2, betterproto2.TYPE_STRING)
     number: int = betterproto2.field(3, betterproto2.TYPE_INT32)
+    label: int = betterproto2.field(4, betterproto2.TYPE_INT32)
+    type: int = betterproto2.field(5, betterproto2.TYPE_INT32)
+    type_name: str = betterproto2.field(6, betterproto2.TYPE_STRING)
+    options: FieldOptions | None = betterproto2.field(8, betterproto2.TYPE_MESSAGE, optional=True)
+    oneof_index: int | None = betterproto2.field(9, betterproto2.TYPE_INT32, optional=True)
+    json_name: str = betterproto2.field(10, betterproto2.TYPE_STRING)
+    proto3_optional: bool = betterproto2.field(17, betterproto2.TYPE_BOOL)
+
+
+@dataclass(eq=False, repr=False)
+class MessageOptions(betterproto2.Message):
+    """``google.protobuf.MessageOptions``."""
+
+    map_entry: bool = betterproto2.field(7, betterproto2.TYPE_BOOL)
 
 
 @dataclass(eq=False, repr=False)
@@ -47,14 +70,40 @@ class MessageDescriptor(betterproto2.Message):
     nested_type: list[MessageDescriptor] = betterproto2.field(3, betterproto2.TYPE_MESSAGE, repeated=True)
     enum_type: list[EnumDescriptor] = betterproto2.field(4, betterproto2.TYPE_MESSAGE, repeated=True)
     extension: list[FieldDescriptor] = betterproto2.field(6, betterproto2.TYPE_MESSAGE, repeated=True)
+    options: MessageOptions | None = betterproto2.field(7, betterproto2.TYPE_MESSAGE, optional=True)
     oneof_decl: list[Named] = betterproto2.field(8, betterproto2.TYPE_MESSAGE, repeated=True)
 
 
 @dataclass(eq=False, repr=False)
-class MethodOptions(betterproto2.Message):
-    """``google.protobuf.MethodOptions``."""
+class CustomHttpPattern(betterproto2.Message):
+    """``google.api.CustomHttpPattern``."""
 
+    kind: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+    path: str = betterproto2.field(2, betterproto2.TYPE_STRING)
+
+
+@dataclass(eq=False, repr=False)
+class HttpRule(betterproto2.Message):
+    """``google.api.HttpRule``."""
+
+    get: str = betterproto2.field(2, betterproto2.TYPE_STRING)
+    put: str = betterproto2.field(3, betterproto2.TYPE_STRING)
+    post: str = betterproto2.field(4, betterproto2.TYPE_STRING)
+    delete: str = betterproto2.field(5, betterproto2.TYPE_STRING)
+    patch: str = betterproto2.field(6, betterproto2.TYPE_STRING)
+    body: str = betterproto2.field(7, betterproto2.TYPE_STRING)
+    custom: CustomHttpPattern | None = betterproto2.field(8, betterproto2.TYPE_MESSAGE, optional=True)
+    additional_bindings: list[HttpRule] = betterproto2.field(11, betterproto2.TYPE_MESSAGE, repeated=True)
+    response_body: str = betterproto2.field(12, betterproto2.TYPE_STRING)
+
+
+@dataclass(eq=False, repr=False)
+class MethodOptions(betterproto2.Message):
+    """``google.protobuf.MethodOptions``, with the extension ``google.api.http``."""
+
+    deprecated: bool = betterproto2.field(33, betterproto2.TYPE_BOOL)
     idempotency_level: int = betterproto2.field(34, betterproto2.TYPE_INT32)
+    http: HttpRule | None = betterproto2.field(72_295_728, betterproto2.TYPE_MESSAGE, optional=True)
 
 
 @dataclass(eq=False, repr=False)
@@ -62,7 +111,11 @@ class MethodDescriptor(betterproto2.Message):
     """``google.protobuf.MethodDescriptorProto``."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+    input_type: str = betterproto2.field(2, betterproto2.TYPE_STRING)
+    output_type: str = betterproto2.field(3, betterproto2.TYPE_STRING)
     options: MethodOptions | None = betterproto2.field(4, betterproto2.TYPE_MESSAGE, optional=True)
+    client_streaming: bool = betterproto2.field(5, betterproto2.TYPE_BOOL)
+    server_streaming: bool = betterproto2.field(6, betterproto2.TYPE_BOOL)
 
 
 @dataclass(eq=False, repr=False)

@@ -54,17 +54,26 @@ def from_dict(cls: Any, value: Any, *, ignore_unknown: bool = False) -> Any:
 
 def from_json(cls: Any, text: str | bytes, *, ignore_unknown: bool = False) -> Any:
     """Return the message of a ProtoJSON text. Raises :class:`DecodeError` with the path of the field."""
+    return _read(cls, load_json(cls, text), _LENIENT if ignore_unknown else _STRICT)
+
+
+def from_loaded(cls: Any, value: Any) -> Any:
+    """Return the message of a value from :func:`load_json`, ignoring unknown fields. Raises :class:`DecodeError`."""
+    return _read(cls, value, _LENIENT)
+
+
+def load_json(cls: Any, text: str | bytes) -> Any:
+    """Return the value of a JSON text that is meant for ``cls``. Raises :class:`DecodeError`."""
     try:
         if not isinstance(text, str):
             text = text.decode(json.detect_encoding(text))
-        value = (_SIGNED_DECODER if "-0" in text and _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
+        return (_SIGNED_DECODER if "-0" in text and _NEGATIVE_ZERO.search(text) else _DECODER).decode(text)
     except json.JSONDecodeError as error:
         raise JsonSyntaxError(f"{cls.__name__}: invalid JSON: {error.msg}", error.doc, error.pos) from None
     except ValueError as error:
         raise ParseError(f"{cls.__name__}: invalid JSON: {error}") from None
     except RecursionError:
         raise ParseError(f"cannot parse {cls.__name__}: the input is nested too deeply") from None
-    return _read(cls, value, _LENIENT if ignore_unknown else _STRICT)
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -28,6 +28,7 @@ examples:
   orbit-net gen --out generated --on-path protos  from greeter import Hello
   orbit-net gen --out generated --check protos    in CI: fails if the output is out of date
   orbit-net gen --style grpcio --out . protos     import greeter_pb2, greeter_pb2_grpc
+  orbit-net gen --out generated --openapi api.json protos
 
 The output of one run is complete in itself: give all protos at once.
 """
@@ -67,6 +68,9 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         "--module", default="services", metavar="NAME", help="the module of stubs in each package (default: services)"
     )
     parser.add_argument(
+        "--openapi", type=Path, metavar="FILE", help="also write the OpenAPI document of the unary methods, as JSON"
+    )
+    parser.add_argument(
         "--prune", action="store_true", help="remove what was generated into --out from protos that are gone"
     )
     parser.add_argument(
@@ -101,13 +105,38 @@ def run(options: argparse.Namespace) -> int:
             files = grpcio_style.compile_protos(options.protos, options.proto_path)
         else:
             files = compile_protos(options.protos, options.proto_path, module=options.module, on_path=options.on_path)
-        return _check(files, options) if options.check else _write(files, options)
+        document = _new_document(options)
+        status = _check(files, options) if options.check else _write(files, options)
+        return status if document is None else _write_document(document, options)
     except CompileError as error:
         return _report(str(mistake) if mistake.file else f"orbit-net gen: {mistake}" for mistake in error.mistakes)
     except OSError as error:
         place = "" if error.filename is None else f" ({error.filename})"
         text = f"cannot write to --out {options.out}: {error.strerror}{place}"
         return _report([f"orbit-net gen: {text}"])
+
+
+def _new_document(options: argparse.Namespace) -> str | None:
+    """Return the OpenAPI document, if one is wanted and its file does not have it yet."""
+    if options.openapi is None:
+        return None
+    from orbit_net.compiler.openapi import is_current, openapi_text  # noqa: PLC0415
+
+    text = openapi_text(options.protos, options.proto_path)
+    return None if is_current(text, options.openapi) else text
+
+
+def _write_document(text: str, options: argparse.Namespace) -> int:
+    path: Path = options.openapi
+    if options.check:
+        return _report([f"{path}: {_state(path, True)}"])
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, encoding="utf-8", newline="\n")
+    except OSError as error:
+        return _report([f"orbit-net gen: cannot write to --openapi {path}: {error.strerror}"])
+    print(printable(str(path)))
+    return 0
 
 
 def _check(files: Mapping[str, str], options: argparse.Namespace) -> int:

@@ -44,6 +44,9 @@ def run(
         list[str] | None,
         typer.Option(metavar="ORIGIN", help="Let pages of this origin call; implies --web. Repeatable."),
     ] = None,
+    openapi: Annotated[
+        bool, typer.Option("--openapi", help="Serve the OpenAPI document at /openapi.json; implies --web.")
+    ] = False,
     workers: Annotated[int, typer.Option(min=1, help="Processes that serve the module.")] = 1,
     loop: Annotated[Loop, typer.Option(help="The event loop; trio needs the extra 'trio'.")] = Loop.ASYNCIO,
     reload: Annotated[bool, typer.Option("--reload", help="Restart when a file changes (for development).")] = False,
@@ -65,7 +68,10 @@ def run(
         raise Failure(f"trio is not installed: {install_command('trio')}", 2)
     if reload:
         return _reload(config)
-    web = web or bool(cors_origin)
+    web_options: dict[str, Any] = {"cors_origins": cors_origin} if cors_origin else {}
+    if openapi:
+        web_options["openapi_path"] = "/openapi.json"
+    web = web or bool(web_options)
     found = None if application is None else find_application(application)
     if isinstance(found, OrbitNode):
         if config is not None or listen is not None:
@@ -76,7 +82,7 @@ def run(
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
         if web:
-            given["web"] = {"enabled": True, **({"cors_origins": cors_origin} if cors_origin else {})}
+            given["web"] = {"enabled": True, **web_options}
         settings = NodeConfig.load(config, **given)
         found = call_factory(found, settings)
         if is_lifespan(found):
@@ -89,7 +95,7 @@ def run(
     else:
         form = "json" if json else "text"
         log_to_stderr(form=form)
-        chosen = WebSettings(cors_origins=tuple(cors_origin or ())) if web else None
+        chosen = WebSettings(**web_options) if web else None
         serve = partial(serve_module, application, listen or _LISTEN, workers=workers, form=form, web=chosen)
         anyio.run(serve, backend=loop)
     return None

@@ -206,6 +206,12 @@ class AuthBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class ClusterStub(Stub):
     """Says who belongs to the cluster, and changes it."""
@@ -317,6 +323,12 @@ class ClusterBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class KvStub(Stub):
     """Reads and writes keys."""
@@ -396,6 +408,12 @@ class KvBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
 
 
 class LeaseStub(Stub):
@@ -515,6 +533,12 @@ class LeaseBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class MaintenanceStub(Stub):
     """What those who run a member need."""
@@ -607,6 +631,12 @@ class MaintenanceBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class WatchStub(Stub):
     """Tells what happens to keys."""
@@ -652,3 +682,9 @@ class WatchBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS

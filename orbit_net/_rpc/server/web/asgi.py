@@ -48,13 +48,11 @@ _SMALL: Final = 16_384
 _DISCONNECTED: Final = Failure(Status.CANCELLED, "the client closed the connection")
 
 
-def _request(scope: Message) -> Request:
+def _request(scope: Message, root: str) -> Request:
     # The raw path, because a decoded one could name another method than the one that a proxy has authorized.
     path: bytes = (scope.get("raw_path") or quote(scope["path"]).encode()).partition(b"?")[0]
-    if root := scope.get("root_path", "").rstrip("/"):
-        prefix = quote(root).encode()
-        if path.startswith(prefix + b"/"):
-            path = path[len(prefix) :]
+    if path.startswith(f"{root}/".encode()):
+        path = path[len(root) :]
     target = path + b"?" + scope.get("query_string", b"")
     headers = [(name.lower(), value) for name, value in scope["headers"]]
     return Request(scope["method"].encode(), target, headers, len(target) + list_size(headers))
@@ -81,7 +79,9 @@ class AsgiExchange(BufferedExchange):
 
     def __init__(self, scope: Message, receive: Receive, send: Send, tasks: TaskOwner, counters: Counters) -> None:
         client = scope.get("client")
-        super().__init__(_request(scope), Peer((str(client[0]), int(client[1])) if client else None), counters)
+        self.root = quote(scope.get("root_path", "").rstrip("/"))
+        peer = Peer((str(client[0]), int(client[1])) if client else None)
+        super().__init__(_request(scope, self.root), peer, counters)
         self.has_trailers = "http.response.trailers" in (scope.get("extensions") or ())
         self._receive = receive
         self._send = send
@@ -240,7 +240,7 @@ class AsgiExchange(BufferedExchange):
 
 @set_module("orbit_net.server")
 class AsgiApplication(Openable):
-    """An ASGI application that serves services with Connect and gRPC-Web, and with gRPC where trailers are supported.
+    """An ASGI application that serves services with Connect, gRPC-Web and REST, and gRPC where trailers are supported.
 
     Run it under an ASGI server, or mount it in another application. It opens at the lifespan's startup, or else at the
     first request. A mounted application gets no lifespan events: pass it to :func:`orbit_net.frameworks.lifespan` to

@@ -43,10 +43,22 @@ def is_preflight(request: Request) -> bool:
     return request.method == b"OPTIONS" and request.get(b"access-control-request-method") is not None
 
 
+def may_be_forged(request: Request, allowed: Sequence[Field]) -> bool:
+    """Return whether a POST that needs no preflight may come from a foreign page. Browsers name the origin of each.
+
+    ``allowed`` is the result of :meth:`Cors.allow`. The origin ``*`` does not count, because such a POST has cookies.
+    """
+    origin = request.get(b"origin")
+    if origin is None or request.get(b"sec-fetch-site") == b"same-origin":
+        return False
+    return not allowed or allowed[0][1] != origin
+
+
 def preflight_fields(request: Request) -> list[Field]:
     """Return the answer to an allowed origin's preflight. Any header may be metadata, so all are allowed."""
+    method = (request.get(b"access-control-request-method") or b"").strip()  # a REST route may have any
     fields = [
-        (b"access-control-allow-methods", b"GET, POST"),
+        (b"access-control-allow-methods", b"GET, POST" if method in (b"", b"GET", b"POST") else method),
         (b"access-control-max-age", _MAX_AGE),
         (b"vary", b"access-control-request-method, access-control-request-headers"),
     ]

@@ -4,26 +4,27 @@ from __future__ import annotations
 
 from base64 import b64decode
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl
 
 from grpclib.const import Cardinality
 
 from orbit_net._rpc.codec.codec import default_codec
-from orbit_net._rpc.codec.descriptor import NO_SIDE_EFFECTS, FileDescriptor
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accepted_by
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.server.call import ServerStream, reject
-from orbit_net._rpc.server.descriptors import described_files
 from orbit_net._rpc.server.request import NO_HANDLER, Rejection, RequestHead, not_found
-from orbit_net._rpc.server.web.cors import Cors, is_preflight, preflight_fields
+from orbit_net._rpc.server.web.catalog import Catalog
+from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, preflight_fields
 from orbit_net._rpc.server.web.exchange import Request
 from orbit_net._rpc.server.web.http2 import Http2Exchange
 from orbit_net._rpc.server.web.json_codec import JsonCodec, dump_json, has_json
 from orbit_net._rpc.server.web.protocols import (
     Connect,
     ConnectUnary,
+    EventStream,
     Grpc,
     GrpcWeb,
     GrpcWebText,
@@ -33,7 +34,7 @@ from orbit_net._rpc.server.web.protocols import (
     respond,
 )
 from orbit_net._rpc.server.web.settings import is_closed
-from orbit_net.errors import DecodeError
+from orbit_net._rpc.server.web.transcoding import RestCodec
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderBlock
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.call import ServerContext
+    from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.server.web.settings import WebSettings
     from orbit_net._rpc.transport.stream import Stream
@@ -54,6 +56,8 @@ if TYPE_CHECKING:
 
 
 _TEXT: Final = b"text/plain; charset=utf-8"
+_JSON: Final = b"application/json"
+_EVENTS: Final = b"text/event-stream"
 _FAMILIES: Final[Mapping[bytes, type[WebStream]]] = {
     b"application/grpc+": Grpc,
     b"application/grpc-web+": GrpcWeb,
@@ -103,7 +107,7 @@ class Dispatcher:
     def __init__(
         self, settings: WebSettings, context: ServerContext, handlers: Mapping[str, Handler], services: Sequence[Any]
     ) -> None:
-        self.routes: list[Route] = [self._route_health]
+        self.routes: list[Route] = [self._route_fixed, self._route_rest]
         self._settings = settings
         self._context = context
         self._limits = context.settings
@@ -111,8 +115,6 @@ class Dispatcher:
         self._handlers = handlers
         self._services = services
         self._cors = Cors(settings)
-        self._safe: set[str] = set()
-        self._described = 0
         own: str = getattr(context.codec, "__content_subtype__", "proto")
         codecs = {own.lower(): context.codec}
         self.json: JsonCodec | None = None
@@ -126,6 +128,8 @@ class Dispatcher:
         }
         for prefix in (b"application/grpc", b"application/grpc-web", b"application/grpc-web-text"):
             self._formats[prefix] = self.format(_FAMILIES[prefix + b"+"], prefix, context.codec)
+        self._events = self.format(EventStream, _EVENTS, self.json or context.codec)
+        self._catalog = Catalog(settings, services, json=self.json is not None)
 
     def format(self, adapter: type[WebStream], content_type: bytes, codec: AnyCodec) -> Format:
         """Return the format in which ``adapter`` sends messages of ``codec``. Create each only once."""
@@ -189,7 +193,7 @@ class Dispatcher:
         if error.status is Status.UNKNOWN:
             content_type, body = _TEXT, f"{error}\n"
         else:
-            content_type, body = b"application/json", dump_json(connect_error(error.status, str(error)))
+            content_type, body = _JSON, dump_json(connect_error(error.status, str(error)))
         self.answer(exchange, error.http_status, content_type, body.encode(), error.fields)
 
     def _preflight(self, exchange: Exchange) -> None:
@@ -200,14 +204,20 @@ class Dispatcher:
             raise HttpError(403, Status.PERMISSION_DENIED, text)
         self.answer(exchange, 200, _TEXT, b"", preflight_fields(exchange.request))
 
-    # --- the health endpoint ---
+    # --- the health endpoint and the OpenAPI document ---
 
-    def _route_health(self, request: Request) -> Callable[[Exchange], None] | None:
-        return self._health if request.path and request.path == self._settings.health_path else None
+    def _route_fixed(self, request: Request) -> Callable[[Exchange], None] | None:
+        path, settings = request.path, self._settings
+        if not path or path not in (settings.health_path, settings.openapi_path):
+            return None
+        if request.method not in (b"GET", b"HEAD"):
+            raise HttpError(405, Status.UNKNOWN, f"{path} takes GET", (b"allow", b"GET, HEAD"))
+        return self._health if path == settings.health_path else self._openapi
+
+    def _openapi(self, exchange: Exchange) -> None:
+        self.answer(exchange, 200, _JSON, self._catalog.document(exchange.root))
 
     def _health(self, exchange: Exchange) -> None:
-        if exchange.request.method not in (b"GET", b"HEAD"):
-            raise HttpError(405, Status.UNKNOWN, "the health endpoint takes GET", (b"allow", b"GET, HEAD"))
         name = _query(exchange.request).get("service", "")
         check = next((each.__health__ for each in self._services if hasattr(each, "__health__")), None)
         status = (None if name else "SERVING") if check is None else check(name)
@@ -217,6 +227,40 @@ class Dispatcher:
             status = "NOT_SERVING"
         http_status = 200 if status == "SERVING" else 503
         self.answer(exchange, http_status, _TEXT, f"{status}\n".encode(), [(b"cache-control", b"no-store")])
+
+    # --- REST routes ---
+
+    def _route_rest(self, request: Request) -> Callable[[Exchange], Call | None] | None:
+        http_method, allowed = request.method.decode("latin-1"), set[str]()
+        for binding in self._catalog.bindings:
+            if (found := binding.pattern.fullmatch(request.path)) is None:
+                continue
+            if binding.allows(http_method):
+                return partial(self._rest, binding, found.groups())
+            allowed.update(filter(binding.allows, (binding.http_method.replace("*", "POST"), "HEAD")))
+        if allowed and not self._limits.hide_methods:
+            listed = ", ".join(sorted(allowed))
+            raise HttpError(405, Status.UNIMPLEMENTED, f"this path takes {listed}", (b"allow", listed.encode()))
+        return None
+
+    def _rest(self, binding: Binding, captured: Sequence[str], exchange: Exchange) -> Call | None:
+        assert self.json is not None
+        request, method = exchange.request, binding.method
+        content_type, is_post = _media_type(request.get(b"content-type")), request.method == b"POST"
+        # A page can send a POST without a preflight if it has a form's content type, or none.
+        if content_type:
+            acceptable = content_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
+        else:
+            acceptable = not (is_post and may_be_forged(request, exchange.origin))
+        if not acceptable:
+            if self._limits.hide_methods:
+                return self._unknown(exchange)
+            text = "this route needs the content-type application/json (curl has --json)"
+            raise HttpError(415, Status.INVALID_ARGUMENT, text, (b"accept-post", _JSON))
+        form = self._events if method.server_streaming else self._formats[_JSON]
+        codec = RestCodec(self.json, self._catalog.schema, binding, captured, request.query)
+        form = Format(form.adapter, form.content_type, replace(form.context, codec=codec))
+        return self.begin(exchange, form, method.path, self.handler_of(method.path), None if binding.has_body else b"")
 
     # --- calls ---
 
@@ -233,24 +277,31 @@ class Dispatcher:
         try:
             form = self._format_of(exchange, query)
         except HttpError:
+            if hidden and self._catalog.bindings:  # the same answer as from a REST route that exists
+                return self._unknown(exchange)
             if handler is None and not hidden:
                 raise HttpError(404, Status.UNIMPLEMENTED, not_found(request.path)) from None
-            if query is not None and not hidden and not self._is_safe(request.path):
+            if query is not None and not hidden and not self._catalog.is_safe(request.path):
                 raise _only_post() from None
             raise
+        streams = handler is not None and handler.cardinality is Cardinality.UNARY_STREAM
+        if streams and form is self._formats.get(_JSON) and _EVENTS in (request.get(b"accept") or b""):
+            form = self._events
         if handler is not None and (mismatch := self._mismatch(request, form, handler)) is not None:
             if not hidden:
                 raise mismatch
             handler = None
         if handler is None and hidden:
-            # The interceptors see the call, and then it fails as an unknown method.
-            handler, form = NO_HANDLER, replace(form, context=replace(form.context, router=None))
+            handler, form = NO_HANDLER, _unrouted(form)
         elif handler is None and form.adapter is Connect:
             raise HttpError(404, Status.UNIMPLEMENTED, not_found(request.path))
         if query is None:
             return self.begin(exchange, form, request.path, handler)
         message = self._message_in(query)
         return self.begin(exchange, form, request.path, handler, message, query.get("compression", IDENTITY))
+
+    def _unknown(self, exchange: Exchange) -> Call | None:
+        return self.begin(exchange, _unrouted(self._formats[_JSON]), exchange.request.path, NO_HANDLER, b"")
 
     def _format_of(self, exchange: Exchange, query: Mapping[str, str] | None) -> Format:
         request = exchange.request
@@ -276,7 +327,7 @@ class Dispatcher:
     def _mismatch(self, request: Request, form: Format, handler: Handler) -> HttpError | None:
         """Return why a request cannot reach ``handler``, or None."""
         # Any page can make a browser send a GET, whatever the CORS settings.
-        if request.method == b"GET" and not self._is_safe(request.path):
+        if request.method == b"GET" and not self._catalog.is_safe(request.path):
             return _only_post()
         if handler is NO_HANDLER:
             return None
@@ -288,13 +339,6 @@ class Dispatcher:
         if form.context.codec is self.json and not (has_json(handler.request_type) and has_json(handler.reply_type)):
             return HttpError(415, Status.UNKNOWN, f"the messages of {request.path} have no JSON form")
         return None
-
-    def _is_safe(self, path: str) -> bool:
-        """Return whether a method has ``idempotency_level = NO_SIDE_EFFECTS``. Descriptors are read on first use."""
-        for service in self._services[self._described :]:
-            self._described += 1
-            self._safe |= _safe_methods(service)
-        return path in self._safe
 
     def _message_in(self, query: Mapping[str, str]) -> bytes:
         message = query.get("message", "").encode("latin-1")
@@ -346,7 +390,7 @@ class Dispatcher:
         # Connect: a client that lists no encodings accepts the one that it has used.
         if accepted is None and encoding is not None and issubclass(adapter, Connect):
             accepted = encoding.encode()
-        accepts = accepted_by(accepted)
+        accepts = accepted_by(accepted if adapter.compresses else None)
         compression = limits.compression if limits.compression in accepts else None
         user_agent = None if agent is None else agent.decode("latin-1")
         head = RequestHead(path, handler, form.content_type, user_agent, encoding, accepts, compression)
@@ -375,6 +419,11 @@ class Dispatcher:
         return None
 
 
+def _unrouted(form: Format) -> Format:
+    """Return the format for ``hide_methods``: the interceptors see a call, and then it fails as an unknown method."""
+    return replace(form, context=replace(form.context, router=None))
+
+
 def _media_type(content_type: bytes | None) -> bytes:
     return (content_type or b"").partition(b";")[0].strip(b" \t").lower()
 
@@ -387,19 +436,3 @@ def _query(request: Request) -> dict[str, str]:
 def _only_post() -> HttpError:
     text = "use POST; GET is allowed only for methods with idempotency_level = NO_SIDE_EFFECTS"
     return HttpError(405, Status.UNKNOWN, text, (b"allow", b"POST"))
-
-
-def _safe_methods(service: Any) -> set[str]:
-    """Return the paths of a service's methods that its descriptors declare free of side effects."""
-    try:
-        files = [FileDescriptor.parse(data) for data in described_files(service)]
-    except (DecodeError, ValueError):
-        return set()
-    paths = {
-        f"/{file.package}{'.' if file.package else ''}{described.name}/{method.name}"
-        for file in files
-        for described in file.service
-        for method in described.method
-        if method.options is not None and method.options.idempotency_level == NO_SIDE_EFFECTS
-    }
-    return paths.intersection(service.__mapping__())

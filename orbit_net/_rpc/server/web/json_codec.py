@@ -12,7 +12,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.fields import is_compilable
 from orbit_net._rpc.codec.functions import DEPTH
-from orbit_net._rpc.codec.json_reader import from_json
+from orbit_net._rpc.codec.json_reader import from_loaded, load_json
 from orbit_net._rpc.codec.json_writer import dict_writer
 from orbit_net.errors import DecodeError, EncodeError, MessageTypeError
 from orbit_net.status import Status
@@ -48,16 +48,20 @@ class JsonCodec:
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the JSON of ``message``. Raises :class:`EncodeError`."""
+        return dump_json(self.to_value(message, message_type)).encode()
+
+    def to_value(self, message: Any, message_type: Any) -> Any:
+        """Return the JSON of ``message`` as Python values. Raises :class:`EncodeError`."""
         if not isinstance(message, message_type):
             raise MessageTypeError(message_type.__name__, type(message).__name__)
         cls = type(message)
         write = self._writers.get(cls)
         if write is None:
             write = self._writers[cls] = dict_writer(cls) if _is_compilable(message_type) else _google_dict
-        return dump_json(write(message)).encode()
+        return write(message)
 
-    def decode(self, data: bytes, message_type: Any) -> Any:
-        """Return the message in ``data``.
+    def decode(self, data: bytes, message_type: Any, amend: Callable[[Any], Any] | None = None) -> Any:
+        """Return the message in ``data``, or in what ``amend`` returns for its parsed JSON.
 
         Raises :class:`ElementLimitError`, or for invalid input a GRPCError with INVALID_ARGUMENT: people write JSON by
         hand, and their errors must not look like failures of the server.
@@ -65,10 +69,10 @@ class JsonCodec:
         if len(data) > self._max_elements and _exceeds(data, self._max_elements):
             raise ElementLimitError(f"the JSON has more than {self._max_elements} elements")
         try:
-            text = data.decode()
-            if _is_compilable(message_type):
-                return from_json(message_type, text, ignore_unknown=True)
-            return _from_google(message_type, text)
+            value = load_json(message_type, data.decode())
+            if amend is not None:
+                value = amend(value)
+            return (from_loaded if _is_compilable(message_type) else _from_google)(message_type, value)
         except (DecodeError, UnicodeDecodeError) as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"invalid request message: {str(error)[:_SHOWN]}") from error
 
@@ -80,10 +84,10 @@ def _google_dict(message: Any) -> Any:
         raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error
 
 
-def _from_google(message_type: Any, text: str) -> Any:
+def _from_google(message_type: Any, value: Any) -> Any:
     try:
-        parse = import_module("google.protobuf.json_format").Parse
-        return parse(text, message_type(), ignore_unknown_fields=True, max_recursion_depth=DEPTH)
+        parse = import_module("google.protobuf.json_format").ParseDict
+        return parse(value, message_type(), ignore_unknown_fields=True, max_recursion_depth=DEPTH)
     except Exception as error:
         raise DecodeError(f"{message_type.__name__}: {error}") from error
 

@@ -1,4 +1,4 @@
-"""The adapters that carry a call over an HTTP exchange: gRPC, gRPC-Web and Connect.
+"""The adapters that carry a call over an HTTP exchange: gRPC, gRPC-Web, Connect and server-sent events.
 
 Sources: gRPC's PROTOCOL-HTTP2 and PROTOCOL-WEB, and the Connect protocol reference.
 """
@@ -119,6 +119,7 @@ class WebStream(ABC):
     encoding_header: ClassVar[bytes] = b"grpc-encoding"
     accept_header: ClassVar[bytes] = b"grpc-accept-encoding"
     timeout_header: ClassVar[bytes] = b"grpc-timeout"
+    compresses: ClassVar[bool] = True
 
     ended = False
     failure: Failure | None = None
@@ -364,11 +365,7 @@ class Connect(WebStream):
         return int(value) / 1_000
 
     def _conclude(self, trailers: list[Field]) -> None:
-        _, error, fields = split_trailers(trailers)
-        last: dict[str, Any] = {} if error is None else {"error": error}
-        for name, value in fields:
-            last.setdefault("metadata", {}).setdefault(name.decode(), []).append(value.decode("latin-1"))
-        self._end_with(_END_OF_STREAM, dump_json(last).encode())
+        self._end_with(_END_OF_STREAM, _end_of_stream(trailers))
 
 
 class ConnectUnary(Connect):
@@ -456,6 +453,47 @@ class ConnectUnary(Connect):
         reply, self._reply = self._reply, b""
         template = self._template if type(reply) is CompressedMessage else None
         respond(self._exchange, template or self._templates[None], fields, reply)
+
+
+class EventStream(ConnectUnary):
+    """A server stream as server-sent events (WHATWG HTML §9.2). The request is read as for a unary call.
+
+    Each message is one event. The last event has the type ``end`` and Connect's end-of-stream JSON. An error before the
+    response has started is sent as for a unary call. The JSON has no line break, so a message cannot forge an event.
+    """
+
+    compresses = False
+
+    @classmethod
+    def template(
+        cls, content_type: bytes, accepted: Collection[str], encoding: str | None, fields: Sequence[Field]
+    ) -> HeaderTemplate:
+        # nginx buffers a response unless x-accel-buffering forbids it.
+        return head_template(200, content_type, (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no"), *fields)
+
+    def send_headers(self, template: HeaderTemplate, extra: Sequence[Field] = ()) -> None:
+        WebStream.send_headers(self, template, extra)
+
+    def _send(self, message: bytes) -> bool:
+        return self._exchange.write(self._envelope(0, message))
+
+    def _envelope(self, flags: int, data: bytes) -> bytes:
+        return b"%sdata: %s\n\n" % (b"event: end\n" if flags else b"", data)
+
+    def _conclude(self, trailers: list[Field]) -> None:
+        if self._started or split_trailers(trailers)[0] is Status.OK:
+            self._end_with(_END_OF_STREAM, _end_of_stream(trailers))
+        else:
+            super()._conclude(trailers)
+
+
+def _end_of_stream(trailers: Sequence[Field]) -> bytes:
+    """Return the JSON that ends a Connect stream: the error, if any, and the trailing metadata."""
+    _, error, fields = split_trailers(trailers)
+    last: dict[str, Any] = {} if error is None else {"error": error}
+    for name, value in fields:
+        last.setdefault("metadata", {}).setdefault(name.decode(), []).append(value.decode("latin-1"))
+    return dump_json(last).encode()
 
 
 def split_trailers(trailers: Sequence[Field]) -> tuple[Status, dict[str, Any] | None, list[Field]]:

@@ -31,6 +31,8 @@ class WebSettings:
         health_path: The path of the ``GET`` health endpoint, or "" for none.
         internal_services: Full names of cluster and operator services to serve to web clients, such as
             ``etcdserverpb.KV``. The others of them accept only native gRPC.
+        openapi_path: The path at which to serve the OpenAPI document, such as ``/openapi.json``, or "" for none. It
+            has the comments of the protos, and interceptors do not protect it.
 
     Raises:
         ConfigurationError: A value is invalid.
@@ -40,14 +42,19 @@ class WebSettings:
     cors_credentials: bool = False
     health_path: str = "/healthz"
     internal_services: tuple[str, ...] = ()
+    openapi_path: str = ""
 
     def __post_init__(self) -> None:
         self._check_names("cors_origins", _ORIGIN, "a list of origins like 'https://shop.example': lower case, no path")
         self._check_names("internal_services", _SERVICE, "a list of full service names like 'etcdserverpb.KV'")
         instance("WebSettings.cors_credentials", self.cors_credentials, bool, optional=False)
-        instance("WebSettings.health_path", self.health_path, str, optional=False)
-        if self.health_path and not _PATH.fullmatch(self.health_path):
-            raise invalid_argument("WebSettings.health_path", self.health_path, "a path like '/healthz', or ''")
+        for name, example in (("health_path", "/healthz"), ("openapi_path", "/openapi.json")):
+            path = getattr(self, name)
+            instance(f"WebSettings.{name}", path, str, optional=False)
+            if path and not _PATH.fullmatch(path):
+                raise invalid_argument(f"WebSettings.{name}", path, f"a path like {example!r}, or ''")
+        if self.openapi_path and self.openapi_path == self.health_path:
+            raise ConfigurationError(f"WebSettings.openapi_path and health_path are both {self.health_path!r}")
         if any(map(_DEFAULT_PORT.fullmatch, self.cors_origins)):
             raise invalid_argument(
                 "WebSettings.cors_origins", self.cors_origins, "without default ports, which browsers omit"

@@ -150,6 +150,12 @@ class HomesServiceBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class OperatorServiceStub(Stub):
     """Serves operators, not nodes; who may call it is for the node's security to say."""
@@ -244,3 +250,9 @@ class OperatorServiceBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS

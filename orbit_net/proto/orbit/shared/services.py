@@ -107,6 +107,12 @@ class ConnectionServiceBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class HealthServiceStub(Stub):
     """Tells the health of the services of a node."""
@@ -164,6 +170,12 @@ class HealthServiceBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class MembershipServiceStub(Stub):
     """Knows the nodes of its cluster by a secret that they share."""
@@ -207,3 +219,9 @@ class MembershipServiceBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS

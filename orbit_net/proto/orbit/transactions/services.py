@@ -95,6 +95,12 @@ class TransactionExchangeBase(Service):
 
         return FILES
 
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS
+
 
 class TransactionServiceStub(Stub):
     """Carries the messages of two-phase commit to the actors of a node."""
@@ -213,3 +219,9 @@ class TransactionServiceBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS

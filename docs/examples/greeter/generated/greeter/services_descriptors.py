@@ -2,7 +2,7 @@
 # This file has been @generated
 """The files that define the services of the proto package ``greeter``, for server reflection."""
 
-__all__ = ["FILES"]
+__all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # greeter.proto
@@ -12,3 +12,11 @@ FILES: tuple[bytes, ...] = (
     b"her\x12\x0e.greeter.Hello\x1a\x0e.greeter.Reply(\x01\x12*\x0a\x04Chat\x12\x0e.greeter.Hello\x1a\x0e.greeter.Repl"
     b"y(\x010\x01b\x06proto3",
 )
+
+COMMENTS: dict[str, str] = {
+    'greeter.Greeter': 'Says hello, in each of the four kinds of calls.',
+    'greeter.Greeter.Say': 'Greets one.',
+    'greeter.Greeter.Repeat': 'Greets one again and again.',
+    'greeter.Greeter.Gather': 'Greets all of them at once.',
+    'greeter.Greeter.Chat': 'Greets each as it comes.',
+}

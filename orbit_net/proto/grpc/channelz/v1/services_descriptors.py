@@ -2,7 +2,7 @@
 # This file has been @generated
 """The files that define the services of the proto package ``grpc.channelz.v1``, for server reflection."""
 
-__all__ = ["FILES"]
+__all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # google/protobuf/duration.proto
@@ -147,3 +147,55 @@ FILES: tuple[bytes, ...] = (
     b"elRequest\x1a'.grpc.channelz.v1.GetSubchannelResponse\x12T\x0a\x09GetSocket\x12\".grpc.channelz.v1.GetSocketRequ"
     b"est\x1a#.grpc.channelz.v1.GetSocketResponseb\x06proto3",
 )
+
+COMMENTS: dict[str, str] = {
+    'grpc.channelz.v1.Channel': 'What calls are made on.',
+    'grpc.channelz.v1.Channel.channel_ref': 'Of these three at most one has anything in it.',
+    'grpc.channelz.v1.Subchannel': 'What a channel has for one of its servers.',
+    'grpc.channelz.v1.Subchannel.channel_ref': 'Of these three at most one has anything in it.',
+    'grpc.channelz.v1.ChannelConnectivityState': 'Whether there is a connection.',
+    'grpc.channelz.v1.ChannelData': 'What a channel or subchannel has done.',
+    'grpc.channelz.v1.ChannelData.target': 'What it was made for.',
+    'grpc.channelz.v1.ChannelData.max_connections_per_subchannel': 'How many connections a subchannel may have at a time.',
+    'grpc.channelz.v1.ChannelTraceEvent': 'One thing that happened.',
+    'grpc.channelz.v1.ChannelTrace': 'The last things that happened.',
+    'grpc.channelz.v1.ChannelTrace.num_events_logged': 'How many there were, those that are forgotten included.',
+    'grpc.channelz.v1.Server': 'What answers calls.',
+    'grpc.channelz.v1.Server.listen_socket': 'Where it listens.',
+    'grpc.channelz.v1.ServerData': 'What a server has done.',
+    'grpc.channelz.v1.Socket': 'A connection, or where a server listens.',
+    'grpc.channelz.v1.Socket.remote': 'Not there where a server listens.',
+    'grpc.channelz.v1.SocketData': 'What a connection has carried.',
+    'grpc.channelz.v1.SocketData.streams_succeeded': 'Ended in good order, whatever the status.',
+    'grpc.channelz.v1.SocketData.streams_failed': 'Were reset or lost.',
+    'grpc.channelz.v1.SocketData.local_flow_control_window': 'Bytes that this end may send now, on the connection.',
+    'grpc.channelz.v1.SocketData.remote_flow_control_window': 'Bytes that the other end may send now, on the connection.',
+    'grpc.channelz.v1.SocketData.received_goaway_error': 'The error code of the last GOAWAY that came.',
+    'grpc.channelz.v1.SocketData.peer_max_concurrent_streams': 'How many calls the other end takes at a time.',
+    'grpc.channelz.v1.Address.TcpIpAddress.ip_address': '4 or 16 bytes.',
+    'grpc.channelz.v1.Security': 'How a connection is secured; nothing is set in plain text.',
+    'grpc.channelz.v1.Security.Tls.standard_name': 'As in the registry of IANA.',
+    'grpc.channelz.v1.Security.Tls.local_certificate': 'Certificates, as DER.',
+    'grpc.channelz.v1.SocketOption.additional': 'More than the text says: one of the messages below.',
+    'grpc.channelz.v1.SocketOptionTimeout': 'SO_RCVTIMEO and SO_SNDTIMEO.',
+    'grpc.channelz.v1.SocketOptionLinger': 'SO_LINGER.',
+    'grpc.channelz.v1.SocketOptionTcpInfo': 'TCP_INFO of Linux.',
+    'grpc.channelz.v1.GetTopChannelsRequest.start_channel_id': 'Only ids from this one on.',
+    'grpc.channelz.v1.GetTopChannelsRequest.max_results': '0 leaves it to the server; it may give less than is asked for.',
+    'grpc.channelz.v1.GetTopChannelsResponse.end': 'Whether there are no more.',
+    'grpc.channelz.v1.GetServersRequest.start_server_id': 'Only ids from this one on.',
+    'grpc.channelz.v1.GetServersRequest.max_results': '0 leaves it to the server; it may give less than is asked for.',
+    'grpc.channelz.v1.GetServersResponse.end': 'Whether there are no more.',
+    'grpc.channelz.v1.GetServerSocketsRequest.start_socket_id': 'Only ids from this one on.',
+    'grpc.channelz.v1.GetServerSocketsRequest.max_results': '0 leaves it to the server; it may give less than is asked for.',
+    'grpc.channelz.v1.GetServerSocketsResponse.end': 'Whether there are no more.',
+    'grpc.channelz.v1.GetSocketRequest.summary': 'Whether what costs time to find out may be left out.',
+    'grpc.channelz.v1.Channelz': 'Tells of them. What is not there, or not any more, is NOT_FOUND.',
+    'grpc.channelz.v1.Channelz.GetTopChannels': 'Tells the channels that no other channel has, by ascending ids.',
+    'grpc.channelz.v1.Channelz.GetServers': 'Tells the servers, by ascending ids.',
+    'grpc.channelz.v1.Channelz.GetServer': 'Tells one server.',
+    'grpc.channelz.v1.Channelz.GetServerSockets': 'Tells the ids of the connections of a server, ascending.',
+    'grpc.channelz.v1.Channelz.GetChannel': 'Tells one channel.',
+    'grpc.channelz.v1.Channelz.GetSubchannel': 'Tells one subchannel.',
+    'grpc.channelz.v1.Channelz.GetSocket': 'Tells one socket.',
+}

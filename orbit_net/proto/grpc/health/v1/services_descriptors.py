@@ -2,7 +2,7 @@
 # This file has been @generated
 """The files that define the services of the proto package ``grpc.health.v1``, for server reflection."""
 
-__all__ = ["FILES"]
+__all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # grpc/health/v1/health.proto
@@ -17,3 +17,18 @@ FILES: tuple[bytes, ...] = (
     b"onse\x12M\x0a\x04List\x12!.grpc.health.v1.HealthListRequest\x1a\".grpc.health.v1.HealthListResponse\x12R\x0a\x05"
     b"Watch\x12\".grpc.health.v1.HealthCheckRequest\x1a#.grpc.health.v1.HealthCheckResponse0\x01b\x06proto3",
 )
+
+COMMENTS: dict[str, str] = {
+    'grpc.health.v1.HealthCheckRequest': 'Names the service that is asked about.',
+    'grpc.health.v1.HealthCheckRequest.service': 'The full name of a service; empty means the server as a whole.',
+    'grpc.health.v1.HealthCheckResponse': 'The state of a service.',
+    'grpc.health.v1.HealthCheckResponse.status': 'The state now.',
+    'grpc.health.v1.HealthCheckResponse.ServingStatus': 'What a service can be.',
+    'grpc.health.v1.HealthListRequest': 'Asks for the states of all services.',
+    'grpc.health.v1.HealthListResponse': 'The states of all services.',
+    'grpc.health.v1.HealthListResponse.statuses': 'From the full name of each service to its state; the server as a whole has the empty name.',
+    'grpc.health.v1.Health': 'Tells the health of the services of a server.',
+    'grpc.health.v1.Health.Check': 'Tells the state of a service once; a service that is not registered gives NOT_FOUND.',
+    'grpc.health.v1.Health.List': 'Tells the states of all services once (gRFC A90); RESOURCE_EXHAUSTED when they are too many to tell.',
+    'grpc.health.v1.Health.Watch': 'Tells the state of a service now and after each change, until the caller leaves; a service that is not\nregistered gives SERVICE_UNKNOWN, and its state once it is registered.',
+}

@@ -75,3 +75,9 @@ class ServerReflectionBase(Service):
         from .services_descriptors import FILES
 
         return FILES
+
+    def __comments__(self) -> dict[str, str]:
+        """Return the comments in those files by full name, for the OpenAPI document."""
+        from .services_descriptors import COMMENTS
+
+        return COMMENTS

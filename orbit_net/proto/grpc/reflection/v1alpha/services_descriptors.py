@@ -2,7 +2,7 @@
 # This file has been @generated
 """The files that define the services of the proto package ``grpc.reflection.v1alpha``, for server reflection."""
 
-__all__ = ["FILES"]
+__all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # grpc/reflection/v1alpha/reflection.proto
@@ -29,3 +29,37 @@ FILES: tuple[bytes, ...] = (
     b"ctionInfo\x120.grpc.reflection.v1alpha.ServerReflectionRequest\x1a1.grpc.reflection.v1alpha.ServerReflectionResp"
     b"onse(\x010\x01b\x06proto3",
 )
+
+COMMENTS: dict[str, str] = {
+    'grpc.reflection.v1alpha.ServerReflectionRequest': 'One question.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.host': 'The host that the caller means.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.file_by_filename': 'The file of this name, as an import names it.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.file_containing_symbol': 'The file that defines this full name: of a message, a field, a oneof, an enum, one of its values, an extension, a\nservice or a method; for example package.Message.field.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.file_containing_extension': 'The file that defines an extension.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.all_extension_numbers_of_type': 'The numbers of all extensions of a message, by its full name.',
+    'grpc.reflection.v1alpha.ServerReflectionRequest.list_services': 'The full names of all services, whatever the text is.',
+    'grpc.reflection.v1alpha.ExtensionRequest': 'Names an extension.',
+    'grpc.reflection.v1alpha.ExtensionRequest.containing_type': 'The full name of the message that is extended.',
+    'grpc.reflection.v1alpha.ExtensionRequest.extension_number': "The number of the extension's field.",
+    'grpc.reflection.v1alpha.ServerReflectionResponse': 'The answer to one question.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.valid_host': 'The host that was meant.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.original_request': 'The question.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.file_descriptor_response': 'To the three questions for a file.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.all_extension_numbers_response': 'To the question for the numbers of extensions.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.list_services_response': 'To the question for services.',
+    'grpc.reflection.v1alpha.ServerReflectionResponse.error_response': 'To a question that has no answer.',
+    'grpc.reflection.v1alpha.FileDescriptorResponse': 'Files.',
+    'grpc.reflection.v1alpha.FileDescriptorResponse.file_descriptor_proto': 'Each a serialized google.protobuf.FileDescriptorProto: the file that was asked for, then those of its imports, direct\nor not, that this call has not told yet.',
+    'grpc.reflection.v1alpha.ExtensionNumberResponse': 'Numbers of extensions.',
+    'grpc.reflection.v1alpha.ExtensionNumberResponse.base_type_name': 'The full name of the message that is extended.',
+    'grpc.reflection.v1alpha.ExtensionNumberResponse.extension_number': 'The numbers.',
+    'grpc.reflection.v1alpha.ListServiceResponse': 'All services.',
+    'grpc.reflection.v1alpha.ListServiceResponse.service': 'One by one.',
+    'grpc.reflection.v1alpha.ServiceResponse': 'One service.',
+    'grpc.reflection.v1alpha.ServiceResponse.name': 'Its full name, with the package.',
+    'grpc.reflection.v1alpha.ErrorResponse': 'Why there is no answer.',
+    'grpc.reflection.v1alpha.ErrorResponse.error_code': 'A status code of gRPC.',
+    'grpc.reflection.v1alpha.ErrorResponse.error_message': 'What is wrong.',
+    'grpc.reflection.v1alpha.ServerReflection': 'Tells what a server serves.',
+    'grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo': 'Answers each question in turn, for as long as the caller asks. What is not found is an answer too.',
+}

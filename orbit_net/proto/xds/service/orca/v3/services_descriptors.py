@@ -2,7 +2,7 @@
 # This file has been @generated
 """The files that define the services of the proto package ``xds.service.orca.v3``, for server reflection."""
 
-__all__ = ["FILES"]
+__all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # google/protobuf/duration.proto
@@ -29,3 +29,21 @@ FILES: tuple[bytes, ...] = (
     b"requestCostNames2u\x0a\x0eOpenRcaService\x12c\x0a\x11StreamCoreMetrics\x12*.xds.service.orca.v3.OrcaLoadReportRe"
     b"quest\x1a .xds.data.orca.v3.OrcaLoadReport0\x01b\x06proto3",
 )
+
+COMMENTS: dict[str, str] = {
+    'xds.data.orca.v3.OrcaLoadReport': 'How busy a server is, and what a call cost (gRFC A51).',
+    'xds.data.orca.v3.OrcaLoadReport.cpu_utilization': 'The part of the processors that is in use; may be above 1.',
+    'xds.data.orca.v3.OrcaLoadReport.mem_utilization': 'The part of the memory that is in use, from 0 to 1.',
+    'xds.data.orca.v3.OrcaLoadReport.rps': 'Calls a second, as a whole number; rps_fractional replaces it.',
+    'xds.data.orca.v3.OrcaLoadReport.request_cost': 'What the call cost, in units of the application.',
+    'xds.data.orca.v3.OrcaLoadReport.utilization': 'The parts of other resources that are in use, from 0 to 1.',
+    'xds.data.orca.v3.OrcaLoadReport.rps_fractional': 'Calls a second.',
+    'xds.data.orca.v3.OrcaLoadReport.eps': 'Errors a second.',
+    'xds.data.orca.v3.OrcaLoadReport.named_metrics': 'Figures whose meaning only the application knows.',
+    'xds.data.orca.v3.OrcaLoadReport.application_utilization': 'The part that is in use of what the application runs out of first; may be above 1.',
+    'xds.service.orca.v3.OrcaLoadReportRequest': 'How a client wants its reports.',
+    'xds.service.orca.v3.OrcaLoadReportRequest.report_interval': 'The time between two reports; the server may have a least one.',
+    'xds.service.orca.v3.OrcaLoadReportRequest.request_cost_names': 'The costs to tell; all that are known if there is none.',
+    'xds.service.orca.v3.OpenRcaService': 'Tells how busy a server is without waiting for calls (gRFC A51, "Out-of-Band").',
+    'xds.service.orca.v3.OpenRcaService.StreamCoreMetrics': 'Sends a report at once and then one in each interval, until the client has enough.',
+}

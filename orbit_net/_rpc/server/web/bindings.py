@@ -1,0 +1,151 @@
+"""Parses and checks ``google.api.http`` annotations (google/api/http.proto)."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._rpc.codec.descriptor import IDEMPOTENT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from orbit_net._rpc.codec.descriptor import HttpRule
+    from orbit_net._rpc.server.web.schema import Field, Method, Schema
+
+WILDCARDS: Final = ("*", "**")
+
+_LITERAL: Final = r"[\w.~%!$&'()+,;=@-]+"
+_SEGMENT: Final = rf"(?:\*\*?|{_LITERAL})"
+_PART: Final = re.compile(rf"/(?:({_SEGMENT})|\{{([\w.]+)(?:=({_SEGMENT}(?:/{_SEGMENT})*))?\}})", re.ASCII)
+_TEMPLATE: Final = re.compile(rf"(?P<path>(?:{_PART.pattern})+|/)(?P<verb>:{_LITERAL})?", re.ASCII)
+_HTTP_METHOD: Final = re.compile(r"\*|[A-Z-]+")
+_PATTERNS: Final = {"*": "/[^/]+", "**": "(?:/.*)?"}
+
+
+@dataclass(frozen=True, slots=True)
+class Variable:
+    """A part of a path template that sets a field: the ``segments`` from ``start`` on."""
+
+    fields: tuple[Field, ...]
+    start: int
+    segments: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Binding:
+    """One REST route of a method.
+
+    Attributes:
+        http_method: In upper case, or ``*`` for any.
+        segments: The literals and wildcards of the path.
+        verb: The end of the path, with its colon, or "".
+        pattern: Matches a raw path. It has a group for each variable, which includes the leading slash.
+        has_body: Whether the request has a body: the field ``body``, or else the whole message.
+        response_body: The field of the reply that is the response, or None for the whole message.
+    """
+
+    method: Method
+    http_method: str
+    segments: tuple[str, ...]
+    verb: str
+    variables: tuple[Variable, ...]
+    pattern: re.Pattern[str]
+    has_body: bool
+    body: Field | None
+    response_body: Field | None
+
+    def allows(self, http_method: str) -> bool:
+        """Return whether a request with this HTTP method may use the route."""
+        if http_method == "HEAD" and self.method.server_streaming:
+            return False
+        # Any page can make a browser send these two.
+        if http_method in ("GET", "HEAD"):
+            return self.http_method in ("GET", http_method) or (self.http_method == "*" and self.method.is_safe)
+        return self.http_method in (http_method, "*")
+
+    @property
+    def rank(self) -> tuple[bool, list[int], bool]:
+        """The sort key that puts the more specific of two matching routes first."""
+        kinds = [WILDCARDS.index(each) + 1 if each in WILDCARDS else 0 for each in self.segments]
+        return not self.verb, kinds, self.http_method == "*"
+
+
+def bindings_of(
+    schema: Schema, methods: Iterable[Method], known: Sequence[Binding] = ()
+) -> tuple[list[Binding], list[str]]:
+    """Return the ``known`` routes followed by those of ``methods``, and an error message for each invalid annotation.
+
+    Methods that stream their requests have no routes.
+    """
+    found = {(each.http_method, each.segments, each.verb): each for each in known}
+    errors = []
+    for method in methods:
+        if (first := method.options.http) is None or method.client_streaming:
+            continue
+        for rule in (first, *first.additional_bindings):
+            try:
+                binding = _binding(schema, method, rule)
+                other = found.setdefault((binding.http_method, binding.segments, binding.verb), binding)
+                if other is not binding:
+                    errors.append(f"{method.name}: {other.method.name} already has the route {' '.join(_route(rule))}")
+            except ValueError as error:
+                errors.append(f"{method.name}: {error}")
+    return list(found.values()), errors
+
+
+def _route(rule: HttpRule) -> tuple[str, str]:
+    if rule.custom is not None:
+        return rule.custom.kind.upper(), rule.custom.path
+    routes = {"GET": rule.get, "PUT": rule.put, "POST": rule.post, "DELETE": rule.delete, "PATCH": rule.patch}
+    return next(((name, path) for name, path in routes.items() if path), ("", ""))
+
+
+def _binding(schema: Schema, method: Method, rule: HttpRule) -> Binding:
+    http_method, template = _route(rule)
+    if not _HTTP_METHOD.fullmatch(http_method):
+        raise ValueError("the rule has no HTTP method")
+    if (parsed := _TEMPLATE.fullmatch(template)) is None:
+        raise ValueError(f"{template!r} is not a path template such as '/v1/{{name=books/*}}:verb'")
+    if template == method.path and (http_method, rule.body, rule.response_body) != ("POST", "*", ""):
+        raise ValueError(f"{template} is the method's own path, which the Connect protocol uses")
+    if http_method in ("GET", "HEAD") and rule.body:
+        raise ValueError(f"a {http_method} route cannot have a body")
+    if http_method in ("GET", "HEAD") and method.options.idempotency_level == IDEMPOTENT:
+        raise ValueError(f"any web page can send a {http_method}, and an IDEMPOTENT method may have side effects")
+    segments: list[str] = []
+    variables, pattern = [], ""
+    for plain, name, inner in _PART.findall(parsed["path"]):
+        own = tuple((plain or inner or "*").split("/"))
+        part = "".join(_PATTERNS.get(each) or re.escape(f"/{each}") for each in own)
+        if name:
+            fields = schema.resolve(method.request, name)
+            if fields is None or fields[-1].repeated or not fields[-1].is_text:
+                raise ValueError(f"the path variable {name} is not a single scalar field of {method.request}")
+            variables.append(Variable(fields, len(segments), own))
+        pattern += f"({part})" if name else part
+        segments += own
+    if segments.count("**") > 1:
+        raise ValueError(f"{template} has more than one **")
+    verb = parsed["verb"] or ""
+    return Binding(
+        method=method,
+        http_method=http_method,
+        segments=tuple(segments),
+        verb=verb,
+        variables=tuple(variables),
+        pattern=re.compile((pattern or "/") + re.escape(verb)),
+        has_body=bool(rule.body),
+        body=_top_level(schema, method.request, "body", rule.body),
+        response_body=_top_level(schema, method.reply, "response_body", rule.response_body),
+    )
+
+
+def _top_level(schema: Schema, message: str, option: str, name: str) -> Field | None:
+    if name in ("", "*"):
+        return None
+    fields = schema.resolve(message, name)
+    if fields is None or len(fields) > 1:
+        raise ValueError(f"the {option} {name!r} is not a top-level field of {message}")
+    return fields[0]

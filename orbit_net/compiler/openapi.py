@@ -1,0 +1,46 @@
+"""Generates the OpenAPI document of the services in ``.proto`` files, as a server with ``web=`` serves it."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from orbit_net._rpc.server.web.bindings import bindings_of
+from orbit_net._rpc.server.web.openapi import GENERATOR, document
+from orbit_net._rpc.server.web.schema import Schema
+from orbit_net._rpc.server.web.settings import WebSettings, is_closed
+
+from .comments import comments_by_name
+from .errors import CompileError, Mistake
+from .frontend import read_files
+from .frontend.writer import serialize
+from .inputs import find_inputs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+
+def openapi_text(files: Iterable[str], proto_paths: Sequence[Path] = ()) -> str:
+    """Return the document as JSON. Raises :class:`CompileError`, also for an invalid ``google.api.http`` annotation."""
+    inputs = find_inputs(files, proto_paths)
+    parsed, schema, methods = read_files(inputs), Schema(), []
+    for file in parsed:
+        declared = schema.add([serialize(file, source_info=False)])
+        if file.name in inputs.names:
+            methods += [method for method in declared if not is_closed(WebSettings(), method.path)]
+    schema.comments = comments_by_name(parsed)
+    bindings, errors = bindings_of(schema, methods)
+    if errors:
+        raise CompileError(*(Mistake(f"invalid google.api.http route of {error}") for error in errors))
+    return json.dumps(document(schema, methods, bindings), indent=2, ensure_ascii=False) + "\n"
+
+
+def is_current(text: str, path: Path) -> bool:
+    """Return whether a file has the document ``text``. Raises :class:`CompileError` if it was not generated."""
+    found = path.read_bytes() if path.is_file() else b""
+    if found and json.dumps(GENERATOR[0]).encode() not in found:
+        raise CompileError(
+            Mistake("is not generated and would be overwritten; move it, or choose another name", str(path))
+        )
+    return found == text.encode()
