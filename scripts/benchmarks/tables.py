@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from . import web
 from .peers import (
     ACTOR_ASYNCIO,
     ACTOR_GRPCLIB,
@@ -222,5 +223,15 @@ SERVERS = Table(
     references=(LOADED_NATIVE.name,),
 )
 
-_CORE = (CALLS, KILOBYTES, GENERATED, POOL, SENDER, SERVERS, LARGE, TLS, COMPRESSION)
+WEB = Table(
+    name="web",
+    title="Server CPU time per Connect call under h2load, 100 bytes of JSON, codec included",
+    sides=("server",),
+    workloads=web.WORKLOADS,
+    peers=(*web.OURS, *web.THEIRS),
+    subjects=tuple(peer.name for peer in web.OURS),
+    references=tuple(peer.name for peer in web.THEIRS),
+)
+
+_CORE = (CALLS, KILOBYTES, GENERATED, POOL, SENDER, SERVERS, WEB, LARGE, TLS, COMPRESSION)
 TABLES = {table.name: table for table in (*_CORE, ACTORS, INVOCATIONS, OBSERVERS, GRPCIO_AIO, GRPCIO_THREADS)}
