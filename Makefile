@@ -36,13 +36,14 @@ NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 -
 NODE := tests/interop/node
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 ADAPTER := tests/interop/test_adapter.py
+WEB := tests/web_clients
 TONIC := tests/interop/tonic
 CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic cargo
 
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance docs build release lock clean
+.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance web-clients docs build release lock clean
 
 EVERYDAY := demo gen test lint types docs build clean
 describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
@@ -66,7 +67,7 @@ test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
 test-all: test-ci ## run everything that make test leaves out
-	$(MAKE) -o dist/wheel mutants invocations connect-conformance freethreaded
+	$(MAKE) -o dist/wheel mutants invocations connect-conformance web-clients freethreaded
 	$(MAKE) -o dist/wheel interpreters TIER=slow
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
@@ -142,7 +143,7 @@ types: .venv-full/installed node-tools ## run mypy and pyright
 	$(BIN)/mypy
 	@if [ -e .venv-node/installed ]; then .venv-node/node_modules/.bin/pyright; fi
 
-bench: .venv-full/installed ## measure against grpclib and grpcio, on PyPy too after make pypy
+bench: .venv-full/bench ## measure against grpclib, grpcio and connectrpc, on PyPy too after make pypy
 	$(BIN)/python scripts/bench.py $(if $(PYPY_BIN),--pypy $(PYPY_BIN))
 
 bench-scale: .venv-full/installed ## measure what a call costs among thousands of calls, connections, methods
@@ -206,6 +207,11 @@ conformance: .venv-full/installed ## run the official protobuf conformance tests
 connect-conformance: .venv-full/frameworks ## run the Connect conformance suite: server and client on both loops, and ASGI
 	$(BIN)/python scripts/connect_conformance
 
+web-clients: .venv-full/installed .venv-web/ready ## call the web example with curl, buf and Chromium, and check its OpenAPI document
+	@if ! $(MAKE) -s .venv-web/node 2> /dev/null; then $(call without,the web clients (need npm and its registry)); exit; fi; \
+	sh scripts/loopback_only.sh $(BIN)/pytest -q $(WEB); status=$$?; \
+	if [ $$status = 69 ]; then $(call without,the web clients (need a network namespace)); else exit $$status; fi
+
 docs: .venv-full/installed ## build the documentation into site/
 	$(PIP) install -q $(PINS) -r scripts/website/constraints.txt
 	$(BIN)/python -m sphinx -b html -W --keep-going -q docs site
@@ -248,7 +254,8 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 # Django, Jupyter and the like are larger than all else in .venv-full, so only the targets that need them install them.
 .venv-full/frameworks: tests/system/frameworks/constraints.txt | .venv-full/installed
 .venv-full/integrations: tests/interop/constraints.txt | .venv-full/installed
-.venv-full/frameworks .venv-full/integrations:
+.venv-full/bench: scripts/benchmarks/constraints.txt | .venv-full/installed
+.venv-full/frameworks .venv-full/integrations .venv-full/bench:
 	$(PIP) install -q $(PINS) -r $<
 	touch $@
 
@@ -277,6 +284,16 @@ node-tools:
 	mkdir -p .venv-node
 	cp $^ .venv-node
 	cd .venv-node && node --version && $(NPM)
+	touch $@
+
+.venv-web/ready: $(WEB)/constraints.txt | .venv/ready
+	$(PURE)/python -m venv --clear --without-pip .venv-web
+	$(PURE_PIP) --python .venv-web/bin/python install -q --no-compile -r $<
+	touch $@
+
+.venv-web/node: $(WEB)/package.json $(WEB)/package-lock.json .venv-web/ready
+	cp $(WEB)/package*.json .venv-web
+	cd .venv-web && $(NPM)
 	touch $@
 
 .venv-tonic/fetched: $(TONIC)/Cargo.toml

@@ -9,6 +9,7 @@ ROOT = Path(__file__).resolve().parent.parent
 OTHERS = {
     "frameworks": "tests/system/frameworks/constraints.txt",
     "integrations": "tests/interop/constraints.txt",
+    "bench": "scripts/benchmarks/constraints.txt",
     "docs": "scripts/website/constraints.txt",
     "release": "scripts/release/constraints.txt",
 }
@@ -21,10 +22,11 @@ MARKERS = {
 }
 
 
-def newest(*groups: str) -> list[str]:
-    """Return a pin for each package that this project, its extras and the ``groups`` need."""
+def newest(*groups: str, alone: bool = False) -> list[str]:
+    """Return a pin for each package that the ``groups`` need, and unless ``alone`` this project and its extras."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report=-"]
-    wanted = [*(f"--group={group}" for group in groups), ".[cli,compiler,otel,postgres,prometheus,trio]", "pip"]
+    project = [] if alone else [".[cli,compiler,otel,postgres,prometheus,trio]", "pip"]
+    wanted = [*(f"--group={group}" for group in groups), *project]
     done = subprocess.run([*command, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     packages = (package["metadata"] for package in json.loads(done.stdout)["install"])
     pins = {package["name"].lower().replace("_", "-"): package["version"] for package in packages}
@@ -55,3 +57,5 @@ if __name__ == "__main__":
     sdks = newest("sdks")
     head = "# What .venv-sdks adds to constraints.txt (`make lock`).\n"
     write("tests/sdks/constraints.txt", head, sdks, names(sdks) - pure - {"grpcio"})
+    web, head = newest("web", alone=True), "# The versions in .venv-web (`make lock`).\n"
+    write("tests/web_clients/constraints.txt", head, web, names(web))

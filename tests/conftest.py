@@ -12,7 +12,7 @@ from hypothesis import settings
 
 from support.chance import SEED, fix_chance
 
-collect_ignore = ["sdks"]  # they need an environment and a network namespace of their own: make grpcio
+collect_ignore = ["sdks", "web_clients"]  # each needs its own environment and network namespace: see the Makefile
 pytest_plugins = ["support.skips", "support.tiers"]
 
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)
