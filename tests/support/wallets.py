@@ -106,11 +106,11 @@ class ScriptedStore(MemoryStore):
 class Nodes:
     """A ``host`` of actors, and a ``client`` that is no member of its cluster."""
 
-    def __init__(self, classes, store):
+    def __init__(self, classes, store, security):
         self.store = store or ScriptedStore()
         self.streams = []
         info = NodeInfo(NodeId("host"), "host", 1, NodeCapabilities(tuple(one.__name__ for one in classes)))
-        self.host = ActorNode(info.id, StaticNodeResolver([info], local=info.id), store=self.store)
+        self.host = ActorNode(info.id, StaticNodeResolver([info], local=info.id), store=self.store, security=security)
         self.client = ActorNode(NodeId("client"), StaticNodeResolver([info]), connector=self._connect)
         self.server = Server([self.host.service])
         self.tasks = None
@@ -129,9 +129,9 @@ class Nodes:
 
 
 @asynccontextmanager
-async def nodes(*classes, store=None):
+async def nodes(*classes, store=None, security=None):
     """Run a host and a client."""
-    both = Nodes(classes or [Wallet], store)
+    both = Nodes(classes or [Wallet], store, security)
     async with AsyncExitStack() as stack:
         both.tasks = await stack.enter_async_context(anyio.create_task_group())
         for part in (both.host, both.server, both.client):

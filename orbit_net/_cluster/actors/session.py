@@ -11,6 +11,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
+from orbit_net._cluster.actors.durable.header import RELEASE, REMIND
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.memory_quota import footprint
@@ -113,9 +114,10 @@ class StreamPeer:
                 reason = "only cluster members may forward invocations"
                 self._gate.refusal(self._call.peer, reason)
                 return Failure(reason)
-        elif not is_node and isinstance(invocation, DurableInvocation):  # only members may run transactions
-            is_node = self._has_joined(received.source)
-        if self._authorizes:
+        elif not is_node and (isinstance(invocation, DurableInvocation) or invocation.method == REMIND):
+            is_node = self._has_joined(received.source)  # only members may run transactions
+        # The runtime's own methods are not the application's to authorize, unless a client calls them.
+        if self._authorizes and not (is_node and not client and invocation.method in (RELEASE, REMIND)):
             objection = self._gate.authorize(invocation, self._call.peer)
             if objection is not None:
                 return refusal(objection)

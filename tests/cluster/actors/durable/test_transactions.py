@@ -6,12 +6,13 @@ import anyio
 import pytest
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.actors.durable.header import RELEASE, REMIND, Header
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, TransactionAborted
-from orbit_net.model import AddressableReference, NodeCapabilities, NodeInfo, key_of
+from orbit_net.model import AddressableReference, Invocation, NodeCapabilities, NodeInfo, key_of
+from orbit_net.security import ClusterSecurity
 from support.wallets import ScriptedStore, Wallet, nodes
 
 pytestmark = pytest.mark.anyio
@@ -175,3 +176,17 @@ async def test_peer_that_joins_after_connecting_may_run_transactions(virtual_tim
         await both.client.actor(Wallet, "ann").balance()
         both.host.directory.add(NodeInfo(both.client.node_id, "client", 1, NodeCapabilities(())))
         assert "Wallet/ann" in await both.client.invoke(call, timeout=1)
+
+
+async def test_authorize_is_not_asked_about_the_runtimes_methods_if_a_node_calls_them(virtual_time):
+    reference = AddressableReference("Wallet", key_of("ann"))
+    remind, release = Invocation(reference, REMIND, "[]"), DurableInvocation(reference, RELEASE, "[]", header="[]")
+    security = ClusterSecurity(identify=lambda peer: both.client.node_id, authorize=lambda what: "denied")
+    async with nodes(security=security) as both:
+        for call in (remind, release):
+            with pytest.raises(InvocationFailed, match="denied"):
+                await both.client.invoke(call)
+        both.host.directory.add(NodeInfo(both.client.node_id, "client", 1, NodeCapabilities(())))
+        assert [await both.client.invoke(call) for call in (remind, release)] == ["false", "null"]
+        with pytest.raises(InvocationFailed, match="denied"):
+            await both.client.actor(Wallet, "ann").balance()
