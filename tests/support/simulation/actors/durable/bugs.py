@@ -25,6 +25,9 @@ DURABLE_BUGS = {
     "a participant trusts its record after its lock has expired": Bug(
         DurableActivation, "_unlock", "self._storage.distrust()", "pass", seed=2
     ),
+    "a loaded record is trusted before the first write": Bug(
+        Storage, "is_current", "self._fresh > loads", "self._fresh > 0"
+    ),
     "a re-entrant read ignores the lock": Bug(
         DurableActivation, "_interleaved_result", "and self._lock is None", "", seed=3
     ),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import anyio
 
-from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, TransactionAborted
+from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, SaveInDoubt, TransactionAborted
 from support.simulation.actors.clients import Clients
 from support.simulation.actors.cluster import Cluster
 from support.simulation.actors.durable.ledger import Ledger
@@ -66,6 +68,8 @@ class WalletClients(Clients):
             [one for one in map(str, range(_WALLETS)) if one != key], self._random.choice([1, 2])
         )
         match kind:
+            case "watch":
+                await self._watch(wallet, key, number)
             case "read" | "peek":
                 before = ledger.entries.get(key, [])
                 ledger.read(key, before, await getattr(wallet, kind)())
@@ -87,6 +91,17 @@ class WalletClients(Clients):
                     except OrbitError:
                         await anyio.sleep(0.1)
                 ledger.acknowledged(number, key, await wallet.deposit(number, seconds), ())
+
+    async def _watch(self, wallet, key, number):
+        """Read a wallet while a save of its previous activation arrives. Under load, another write would hide that."""
+        ledger = self._cluster.ledger
+        self._cluster.database.late.add(f"Wallet/{key}")
+        with suppress(SaveInDoubt):
+            await wallet.deposit(number, 0)
+        for _ in range(3):
+            before = ledger.entries.get(key, [])
+            ledger.read(key, before, await wallet.read())
+            await anyio.sleep(0.4)
 
 
 class StoreTroubles(Troubles):
@@ -122,12 +137,12 @@ class DurableCluster(Cluster):
         self.database = RemoteStore(self.world, self.ledger.committed)
 
     def _check(self):
-        """After the faults, all reminders have fired, and concurrent transfers between all wallets succeed."""
+        """After the faults, all reminders have fired, concurrent transfers succeed, and reads see a late save."""
         world, members = self.world, list(self.members.values())
         world.run(world.now + 60, when=lambda: not self.ledger.unfired())
         if unfired := self.ledger.unfired():
             raise Broken(f"reminders were lost: {unfired}")
-        for kind in ("pay", "read"):
+        for kind in ("pay", "read", "watch"):
             operations = [
                 self.clients.ask(members[key % len(members)], kind, key=str(key), timeout=30.0)
                 for key in range(_WALLETS)

@@ -17,11 +17,13 @@ class RemoteStore:
     """A request arrives whatever becomes of its sender, possibly long after the sender's timeout or lease has ended.
 
     ``slow`` is the probability of a long delay. ``committed`` is called with the writes of each successful commit.
+    The next commit of an actor in ``late`` arrives shortly after its sender's timeout.
     """
 
     def __init__(self, world, committed):
         self.memory = MemoryStore()
         self.slow = 0.03
+        self.late = set()
         self.down_until = 0.0
         self.rejected = 0
         self._world = world
@@ -33,7 +35,9 @@ class RemoteStore:
 
     async def commit(self, writes):
         """Commit, or fail in one of the ways that the protocol allows."""
-        return await self._request(lambda: self._apply(writes), CommitFailed, CommitUnknown)
+        delay = _TIMEOUT + 0.5 if writes[0].actor in self.late else None
+        self.late.discard(writes[0].actor)
+        return await self._request(lambda: self._apply(writes), CommitFailed, CommitUnknown, delay)
 
     async def due(self, until, *, after=None, limit):
         """Return entries of the reminder index."""
@@ -49,7 +53,7 @@ class RemoteStore:
         self._committed(writes)
         return versions
 
-    async def _request(self, act, refused, timed_out):
+    async def _request(self, act, refused, timed_out, delay=None):
         world, host, responses = self._world, self._world.current, []
         life, responded = host.lives, anyio.Event()
 
@@ -61,7 +65,7 @@ class RemoteStore:
             if host.lives == life:
                 host.call(responded.set)
 
-        world.after(self._delay(), arrive)
+        world.after(delay or self._delay(), arrive)
         with anyio.move_on_after(_TIMEOUT):
             await responded.wait()
         if not responded.is_set():
