@@ -11,6 +11,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
+import anyio
+
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
@@ -37,7 +39,7 @@ from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.interleaving import InterleavingActivation
 from orbit_net._cluster.actors.mailbox import Turn
-from orbit_net._cluster.actors.reply_to import CONFLICT, SETTLED
+from orbit_net._cluster.actors.reply_to import CONFLICT, LOST, SETTLED
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
@@ -89,6 +91,7 @@ class DurableActivation(InterleavingActivation):
     """Runs the turns of an ``Actor``. Its memory never runs ahead of the store: a failed save ends the activation."""
 
     __slots__ = (
+        "_aborted",
         "_hook",
         "_joining",
         "_lock",
@@ -125,6 +128,8 @@ class DurableActivation(InterleavingActivation):
         self._stop_expiry: Callable[[], None] | None = None
         self._owner: Header | None = None
         """The transaction that runs a turn here, or holds the lock."""
+        self._aborted: dict[str, Header] = {}
+        """By method, the age of the transactions of timers and reminders that will be attempted again."""
         self._joining = False
         """Whether a turn of a transaction may be queued, in which case :meth:`_end_waits` is scheduled."""
         self._overtaken = 0
@@ -351,7 +356,7 @@ class DurableActivation(InterleavingActivation):
         fingerprint = ""
         if header.key and not header.derived:
             fingerprint = self.schema.method(method).fingerprint(method, positional, named)
-        self._begin(context, method)
+        self._begin(context, method, scheduled=isinstance(turn.reply_to, Tick))
         result = earlier_outcome(before, header, fingerprint)
         document = None
         if result is None:
@@ -459,10 +464,12 @@ class DurableActivation(InterleavingActivation):
 
     # --- transactions ----------------------------------------------------------------------------
 
-    def _begin(self, context: TurnContext, method: str) -> None:
+    def _begin(self, context: TurnContext, method: str, *, scheduled: bool) -> None:
         """Join the caller's transaction, or start one if the method is transactional."""
         header, host = context.header, self.host
         if header.transaction or self.schema.method(method).transactional:
+            if scheduled:
+                header = self._aborted.pop(method, header)
             name, started = header.transaction or host.new_id(), header.started or host.now()
             self._owner = Header(transaction=name, started=started, longest=header.longest)
             context.transaction = Transaction(self._owner)
@@ -520,11 +527,14 @@ class DurableActivation(InterleavingActivation):
     def _try_again(self, turn: Turn, context: TurnContext, result: InvocationResult | Failure, started: float) -> bool:
         """Schedule another attempt if this turn was the root of a transaction that met a conflict, and time is left."""
         header, transaction, (invocation, reply_to, _) = context.header, context.transaction, turn
-        if transaction is None or header.transaction or isinstance(reply_to, Tick):
+        if transaction is None or header.transaction:
             return False
         if not isinstance(result, InvocationFailure) or result.platform != CONFLICT:
             return False
         host, now, first = self.host, self._now(), transaction.header.started
+        if isinstance(reply_to, Tick):  # it schedules itself
+            self._aborted[invocation.method] = transaction.aged(header, now - started)
+            return False
         delay = host.random.uniform(0.5, 1) * min(_GRACE / 2 * 2 ** min(header.attempt, 10), _MAX_BACKOFF)
         deadline = getattr(reply_to, "until", None)
         if deadline is None or deadline == float("inf"):
@@ -532,9 +542,7 @@ class DurableActivation(InterleavingActivation):
         # An attempt that ends after the deadline would leave the caller without an outcome.
         if now + delay + 2 * (now - started) >= deadline:
             return False
-        longest = max(header.longest, int((now - started) * 1_000))
-        text = header._replace(started=first, longest=longest, attempt=header.attempt + 1).text()
-        again = DurableInvocation.of(invocation, text)
+        again = DurableInvocation.of(invocation, transaction.aged(header, now - started).text())
         host.call_later(delay, partial(host.redeliver, again, reply_to))
         return True
 
@@ -558,7 +566,7 @@ class DurableActivation(InterleavingActivation):
             late, seconds = (started - reminder.due) / 1_000, (self.host.now() - started) / 1_000
             emit_reminder(self.reference, name, reminder.method, late, seconds, failed=failure is not None)
         if failure is not None:
-            if storage.broken or self._is_interrupted():
+            if storage.broken or self._is_interrupted() or failure.platform == LOST:
                 return failure
             self._end_turn(context)
             conflict = failure.platform == CONFLICT
@@ -566,6 +574,9 @@ class DurableActivation(InterleavingActivation):
             if not conflict:
                 text, extra = "reminder %r of %s failed, retrying in %g s: %s", {"actor": str(self.reference)}
                 _log.warning(text, name, self.reference, delay, failure.description, extra=extra)
+            elif context.transaction is not None:
+                seconds = max(self.host.now() - started, 0) / 1_000
+                self._aborted[reminder.method] = context.transaction.aged(NO_HEADER, seconds)
             retry = self.host.now() + int(delay * 1_000)
             reminder = reminder._replace(failures=reminder.failures + (not conflict), retry=retry)
             failure = await storage.save(before._replace(reminders={**before.reminders, name: reminder}))
@@ -579,10 +590,17 @@ class DurableActivation(InterleavingActivation):
             positional, _ = schema.decode(read_json(write_json(arguments)), {})  # a copy, which the method may change
         except (ValueError, TypeError) as error:
             return refusal(f"it does not fit the class: {error}")
-        self._begin(context, method)
-        result, document = await self._call(context, method, positional, {})
+        self._begin(context, method, scheduled=True)
+        # With a scope of its own, max_turn cancels only the method, and the turn goes on to postpone the reminder.
+        outer = self._scope
+        try:
+            with anyio.CancelScope() as self._scope:
+                result, document = await self._call(context, method, positional, {})
+        finally:
+            self._scope = outer
         if self._is_interrupted():
-            return self._cancel_result
+            failure, self._cancel_result = self._cancel_result, INTERRUPTED
+            return failure
         return result if isinstance(result, InvocationFailure) else await self._save(context, document)
 
 

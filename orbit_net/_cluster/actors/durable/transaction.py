@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.header import Header
 
-NOT_COMMITTED: Final = 0
+NOT_COMMITTED: Final = -2
 UNKNOWN: Final = -1
-"""Outcomes for a participant. A positive one is the version of its record after the commit."""
+"""Outcomes for a participant. Any other is the version of its record after the commit, or 0 if it has none."""
 
 
 class Entry(NamedTuple):
@@ -72,6 +72,11 @@ class Transaction:
         """Prevent the commit. A conflict takes precedence, since other errors may be its consequences."""
         if self.failure is None or (retry and self.failure.platform != CONFLICT):
             self.failure = refusal(reason, CONFLICT if retry else ABORTED)
+
+    def aged(self, header: Header, seconds: float) -> Header:
+        """Return the root's ``header`` for the attempt after this one, which took ``seconds``."""
+        longest = max(self.header.longest, int(seconds * 1_000))
+        return header._replace(started=self.header.started, longest=longest, attempt=header.attempt + 1)
 
     def add(self, entry: Entry) -> None:
         """Merge an entry with the one that the transaction already has of that actor."""

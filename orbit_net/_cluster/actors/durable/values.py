@@ -249,11 +249,15 @@ class Converters:
         readers = {name: one.decode for name, one in converters.items()}
         read = _object(kind.__name__, readers, required, lenient=self._lenient)
         writers = [(name, f".{name}", one.encode) for name, one in converters.items()]
+        validates = hasattr(kind, "__post_init__") or not kind.__dataclass_params__.init
 
         def encode(value: Any) -> Any:
             if type(value) is not kind:  # a subclass would lose its class and its own fields
                 raise _unexpected(kind.__name__, value)
-            return {name: within(step, write, getattr(value, name)) for name, step, write in writers}
+            written = {name: within(step, write, getattr(value, name)) for name, step, write in writers}
+            if validates:  # assignments bypass the constructor, which may reject them on reading
+                decode(written)
+            return written
 
         def decode(value: Any) -> Any:
             given = read(value)

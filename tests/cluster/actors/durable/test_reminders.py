@@ -166,3 +166,50 @@ async def test_invalid_schedule_fails_the_turn(actor_cluster, caplog, case, reas
     with pytest.raises(InvocationFailed, match="ConfigurationError"):
         await (await actor_cluster(Alarm)).actor(Alarm).misuse(case)
     assert reason in str(caplog.records[-1].exc_info[1])
+
+
+class Slow(Alarm):
+    async def hang_then_ring(self) -> None:
+        self.set_reminder("hang", self._hang, after=1)
+        await self.start("reminder", 2)
+
+    async def _hang(self) -> None:
+        self.state.seconds.append(-1)
+        await anyio.sleep_forever()
+
+    async def pay_later(self, kind: str) -> None:
+        getattr(self, f"set_{kind}")("pay", self._pay_twice, after=1)
+
+    @transactional
+    async def _pay_twice(self) -> None:
+        await self.actor(Wallet, "ann").deposit(Decimal(1))
+        await anyio.sleep(3)  # longer than the first lock
+        await self.actor(Wallet, "ann").deposit(Decimal(1))
+
+    @transactional
+    async def start_timer_of(self, key: str) -> None:
+        await self.actor(Alarm, key).start("timer", 1)
+
+
+async def test_reminder_cancelled_by_max_turn_backs_off_and_later_ones_fire(actor_cluster, caplog):
+    slow = (await actor_cluster(Slow, settings=ActorSettings(max_turn=4))).actor(Slow)
+    await slow.hang_then_ring()
+    await anyio.sleep(30)
+    [late] = await slow.rings()
+    assert 5 <= late <= 6
+    assert "reminder 'hang' of Slow/no-key failed, retrying in 4 s" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["reminder", "timer"])
+async def test_scheduled_transaction_that_outlasts_its_lock_gets_more_time(actor_cluster, kind):
+    cluster = await actor_cluster(Slow, Wallet)
+    await cluster.actor(Slow).pay_later(kind)
+    await anyio.sleep(20)
+    assert await cluster.actor(Wallet, "ann").balance() == 2
+
+
+async def test_participant_without_a_record_starts_its_timer(actor_cluster):
+    cluster = await actor_cluster(Slow, Alarm)
+    await cluster.actor(Slow).start_timer_of("new")
+    await anyio.sleep(2)
+    assert await cluster.actor(Alarm, "new").rings() == [1]

@@ -266,3 +266,27 @@ def test_store_ids_are_distinct_printable_and_reversible():
     ids = [id_of(one) for one in references]
     assert [reference_of(one) for one in ids] == references
     assert all(one.isascii() and one.isprintable() and " " not in one for one in ids)
+
+
+@dataclass
+class Limited:
+    amount: int = 0
+
+    def __post_init__(self):
+        if self.amount < 0:
+            raise ValueError
+
+
+class Guarded(Actor[Limited]):
+    async def add(self, amount: int) -> int:
+        self.state.amount += amount
+        return self.state.amount
+
+
+async def test_state_that_its_own_constructor_rejects_is_not_saved(actor_cluster):
+    cluster = await actor_cluster(Guarded)
+    await cluster.actor(Guarded).add(1)
+    with pytest.raises(InvocationFailed, match=r"nothing was saved.*Limited\(\) raised ValueError"):
+        await cluster.actor(Guarded).add(-2)
+    await cluster.restart()
+    assert await cluster.actor(Guarded).add(0) == 1
