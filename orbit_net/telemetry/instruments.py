@@ -29,6 +29,9 @@ class Instrument:
     description: str
     bounds: tuple[float, ...] = ()
 
+    def __hash__(self) -> int:
+        return hash(self.name)  # each measurement looks it up, and hashing the bounds is slow
+
     @property
     def family(self) -> str:
         """The Prometheus metric family name, without a counter's ``_total`` suffix."""

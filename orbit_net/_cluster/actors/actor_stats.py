@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.observe.actors import (
     ActorActivated,
     ActorDeactivated,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 class InvocationReport:
     """Emits ``InvocationStarted`` when it is created, and ``InvocationEnded`` from :meth:`end`."""
 
-    __slots__ = ("_audience", "_began", "_number", "_side", "_what")
+    __slots__ = ("_audience", "_began", "_now", "_number", "_side", "_what")
 
     def __init__(
         self, audience: Audience, side: Side, invocation: Invocation, fields: list[tuple[str, str]] | None = None
@@ -48,13 +49,14 @@ class InvocationReport:
         self._side: Side = side
         self._what = invocation.reference, invocation.method
         self._number = next(invocation_numbers)
-        self._began = anyio.current_time()
+        self._now = current_backend().clock
+        self._began = self._now()
         fields = list(invocation.context) if fields is None else fields
         audience.tell(InvocationStarted(self._number, side, *self._what, fields))
 
     def end(self, outcome: str) -> None:
         """Emit the invocation's outcome."""
-        seconds = anyio.current_time() - self._began
+        seconds = self._now() - self._began
         self._audience.tell(InvocationEnded(self._number, self._side, *self._what, seconds, outcome))
 
 

@@ -366,12 +366,12 @@ class ActorNode(Openable):
             ConnectionLost: The node was closed meanwhile, or the outcome is unknown.
         """
         given = None if timeout is None else timeout_of(timeout)
-        ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
         if observed.actors is not None:
             from orbit_net._cluster.actors.actor_stats import reported  # noqa: PLC0415 - loaded only when observed
 
+            ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
             return await reported(invocation, ask)
-        return await ask(invocation)
+        return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
 
     def _here(self, invocation: Invocation, reply_to: ReplyTo) -> None:
         """Deliver a local caller's invocation of an actor that the directory assigns to this node."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
@@ -13,17 +13,10 @@ from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
     from orbit_net._cluster.actors.node import ActorNode
     from orbit_net.model import AddressableReference, NodeId
-
-
-class Sender(Protocol):
-    """Runs the invocations of a handle: its node, or a layer above that."""
-
-    async def invoke(self, invocation: Invocation, *, timeout: Timeout, idempotent: bool, via: Sequence[NodeId]) -> str:
-        """Return an invocation's result as JSON."""
 
 
 @set_module("orbit_net.messaging")
@@ -49,7 +42,7 @@ class ActorRef:
         idempotent: frozenset[str] = frozenset(),
         via: Sequence[NodeId] = (),
     ) -> None:
-        self._node: Sender = node
+        self._node = node
         self.reference = reference
         self.timeout = None if timeout is None else timeout_of(timeout)
         self.idempotent = idempotent
@@ -85,16 +78,19 @@ class ActorRef:
             arguments = write_json(given)
         except (TypeError, ValueError) as error:
             raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error
-        value = await self._node.invoke(
+        value = await self._send(method, arguments, signature)
+        try:
+            return read_json(value)
+        except ValueError as error:
+            raise DecodeError(f"the return value of {self.reference}.{method} is not JSON: {error}") from None
+
+    def _send(self, method: str, arguments: str, signature: inspect.Signature | None) -> Awaitable[str]:
+        return self._node.invoke(
             Invocation(self.reference, method, arguments, signature=signature),
             timeout=self.timeout,
             idempotent=method in self.idempotent,
             via=self.via,
         )
-        try:
-            return read_json(value)
-        except ValueError as error:
-            raise DecodeError(f"the return value of {self.reference}.{method} is not JSON: {error}") from None
 
     def __repr__(self) -> str:
         return f"<ActorRef {self.reference}>"

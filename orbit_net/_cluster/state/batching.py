@@ -18,6 +18,7 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
+    from orbit_net._base.aio.backend import Wakeup
     from orbit_net._cluster.state.backend import Backend, Commit
     from orbit_net._cluster.state.store import Due, Record
 
@@ -35,10 +36,10 @@ class _Request:
 
     __slots__ = ("argument", "deadline", "done", "outcome")
 
-    def __init__(self, argument: Any, deadline: float) -> None:
+    def __init__(self, argument: Any, deadline: float, done: Wakeup) -> None:
         self.argument = argument
         self.deadline = deadline
-        self.done = anyio.Event()
+        self.done = done
         self.outcome: Any = None
 
     def finish(self, outcome: object) -> None:
@@ -76,11 +77,12 @@ class BatchedStore(Openable):
         self._tasks = TaskOwner("a state store")
         self._prepared = False
         self._clock: Callable[[], float] = anyio.current_time
+        self._new_wakeup: Callable[[], Wakeup] = anyio.Event
 
     async def open(self) -> Self:
         """Start the tasks that send batches."""
         await self._tasks.open()
-        self._clock = current_backend().clock
+        self._clock, self._new_wakeup = current_backend().clock, current_backend().new_wakeup
         for _ in range(_READERS):
             self._tasks.start_soon(self._serve, self._loads, self._read)
         for _ in range(self.backend.writers):
@@ -133,7 +135,7 @@ class BatchedStore(Openable):
     async def _submit(self, queue: _Queue, argument: object) -> Any:
         if not self._tasks.running:
             raise queue.failure(f"{self.backend.name} is not open")
-        request = _Request(argument, self._clock() + self._timeout)
+        request = _Request(argument, self._clock() + self._timeout, self._new_wakeup())
         queue.requests.append(request)
         queue.changed.set()
         await request.done.wait()

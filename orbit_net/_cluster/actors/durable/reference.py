@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
@@ -29,22 +28,21 @@ from orbit_net.errors import (
 
 if TYPE_CHECKING:
     import inspect
-    from collections.abc import Sequence
 
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.schema import Schema
     from orbit_net._cluster.actors.durable.transaction import Transaction
-    from orbit_net.model import AddressableReference, Invocation, NodeId
+    from orbit_net.model import AddressableReference
 
 
 class DurableRef(ActorRef):
     """A handle of an ``Actor``. :meth:`invoke` takes JSON values, and a proxy takes the annotated types."""
 
-    __slots__ = ("_host", "_schema")
+    __slots__ = ("_host", "_key", "_schema")
 
     def __init__(self, host: Host, schema: Schema, reference: AddressableReference, **options: Any) -> None:
         super().__init__(host.node, reference, **options)
-        self._node = DurableSender(host, "", stateful=schema.stateful)
+        self._key = ""
         self._host = host
         self._schema = schema
 
@@ -55,7 +53,7 @@ class DurableRef(ActorRef):
             raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
         if not (isinstance(key, str) and 0 < len(key) <= MAX_KEY):
             raise ConfigurationError(f"an idempotency key must be a string of 1 to {MAX_KEY} characters")
-        self._node = DurableSender(self._host, key, stateful=True)
+        self._key = key
 
     async def carry(
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
@@ -74,54 +72,43 @@ class DurableRef(ActorRef):
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 
-
-class DurableSender:
-    """Adds the header to invocations. ``key`` is the idempotency key, or empty."""
-
-    __slots__ = ("_host", "_key", "_stateful")
-
-    def __init__(self, host: Host, key: str, *, stateful: bool) -> None:
-        self._host = host
-        self._key = key
-        self._stateful = stateful
-
-    async def invoke(self, invocation: Invocation, *, timeout: Timeout, idempotent: bool, via: Sequence[NodeId]) -> str:
-        """Return an invocation's result as JSON."""
-        host, reference, turn, header = self._host, invocation.reference, calling.get(), None
-        seconds = host.node.settings.timeout if timeout is None else timeout_of(timeout)
+    async def _send(self, method: str, arguments: str, signature: inspect.Signature | None) -> str:
+        host, reference, turn, header = self._host, self.reference, calling.get(), None
         if isinstance(turn, TurnContext) and not turn.over:
             if turn.transaction is not None:
-                return await self._join(turn.transaction, invocation, seconds, via)
+                return await self._join(turn.transaction, method, arguments, signature)
             if not self._key:
-                header = turn.derived_header(reference, invocation.method)
-        if not self._stateful or (idempotent and not self._key):
-            return await host.node.invoke(invocation, timeout=timeout, idempotent=idempotent, via=via)
+                header = turn.derived_header(reference, method)
+        if not self._schema.stateful or (method in self.idempotent and not self._key):
+            return await super()._send(method, arguments, signature)
         if header is not None:
-            return await self._retried(invocation, header, seconds, via)
+            return await self._retried(method, arguments, signature, header)
         index, slot, sequence = host.take_slot(reference)
         try:
-            return await self._retried(invocation, Header(slot, sequence, host.now(), key=self._key), seconds, via)
+            header = Header(slot, sequence, host.now(), key=self._key)
+            return await self._retried(method, arguments, signature, header)
         finally:
             host.free_slot(reference, index)
 
-    async def _retried(self, invocation: Invocation, header: Header, timeout: float, via: Sequence[NodeId]) -> str:
+    async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        node, attempts = self._host.node, 0
-        deadline = min(self._host.timers.now() + timeout, inherited_deadline.get() or inf)
+        node, timeout, started, attempts = self._node, self.timeout, self._host.timers.now(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         while True:
+            invocation = DurableInvocation(self.reference, method, arguments, signature=signature, header=header.text())
             try:
-                return await node.invoke(DurableInvocation.of(invocation, header.text()), timeout=timeout, via=via)
+                return await node.invoke(invocation, timeout=timeout, via=self.via)
             except OrbitError as error:
                 attempts += 1
                 delay = node.settings.backoff.delay(attempts, self._host.random)
-                timeout = deadline - anyio.current_time() - delay
+                limit = node.settings.timeout if self.timeout is None else self.timeout
+                timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
                 lost = isinstance(error, ConnectionLost)
                 stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
                 if timeout <= 0 or not (lost or stale):
                     if in_doubt and not _is_conclusive(error):
                         kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
-                        text = f"an earlier attempt of {invocation.reference}.{invocation.method} may have been applied"
+                        text = f"an earlier attempt of {self.reference}.{method} may have been applied"
                         raise kind(f"{text}; the last one failed: {error}") from error
                     raise
                 in_doubt = in_doubt or lost
@@ -129,16 +116,15 @@ class DurableSender:
             header = header._replace(repeated=True)
 
     async def _join(
-        self, transaction: Transaction, invocation: Invocation, timeout: float, via: Sequence[NodeId]
+        self, transaction: Transaction, method: str, arguments: str, signature: inspect.Signature | None
     ) -> str:
         """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
         header = transaction.header._replace(key=self._key) if self._key else transaction.header
-        reference = invocation.reference
+        reference = self.reference
+        invocation = DurableInvocation(reference, method, arguments, signature=signature, header=header.text())
         transaction.calls += 1
         try:
-            response = await self._host.node.invoke(
-                DurableInvocation.of(invocation, header.text()), timeout=timeout, via=via
-            )
+            response = await self._node.invoke(invocation, timeout=self.timeout, via=self.via)
             try:
                 return transaction.receive(response)
             except ValueError:

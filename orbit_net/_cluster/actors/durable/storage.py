@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.durable.document import Snapshot, id_of, read_document
-from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED, UNKNOWN, Entry
+from orbit_net._cluster.actors.durable.transaction import UNKNOWN, Entry
 from orbit_net._cluster.actors.durable.values import Mismatch
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
-from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced, Write
 from orbit_net.errors import OrbitError
 from orbit_net.model import Failure
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.schema import Schema
     from orbit_net._cluster.actors.durable.transaction import Transaction
-    from orbit_net._cluster.state.store import Write
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationFailure
 
@@ -109,12 +108,17 @@ class Storage:
             cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {type(error).__name__}"
             return refusal(f"the stored state of {reference} cannot be read, and is left as it is: {cause}")
 
-    def entry(self, snapshot: Snapshot, document: Document | None, lock: str = "", turns: int = 0) -> Entry:
+    def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
         # Without leases there are no tokens. Keeping the stored one lets a record move between kinds of cluster.
         fence = snapshot.fence if self._claim is None else self._claim.fence
-        data, due = (None, None) if document is None else (document.text(self._schema.version), document.due)
-        return Entry(self.actor, snapshot.version, fence, data, due, snapshot.document.due, lock, turns)
+        data, due = (None, None) if document is None else (document.text(self._schema.version).encode(), document.due)
+        return Write(self.actor, snapshot.version, fence, data, due, snapshot.document.due)
+
+    def entry(self, snapshot: Snapshot, document: Document | None, lock: str = "", turns: int = 0) -> Entry:
+        """Return this actor's part of another's transaction."""
+        actor, version, fence, data, due, previous_due = self._write(snapshot, document)
+        return Entry(actor, version, fence, None if data is None else data.decode(), due, previous_due, lock, turns)
 
     def adopt(self, document: Document, version: int) -> None:
         """Record that the store has committed this activation's write."""
@@ -128,15 +132,15 @@ class Storage:
         if transaction is None or not transaction.entries:
             if document is None:
                 return None
-            writes = [self.entry(self.snapshot, document).write()]
+            writes = [self._write(self.snapshot, document)]
+            size = len(writes[0].data or b"")
         else:
-            entries = dict(transaction.entries)
+            writes = [entry.write() for actor, entry in transaction.entries.items() if actor != self.actor]
             if self._schema.stateful:
-                entries[self.actor] = self.entry(self.snapshot, document)
-            writes = [entry.write() for entry in entries.values()]
+                writes.append(self._write(self.snapshot, document))
+            size = sum(len(write.data or b"") for write in writes)
         if len(writes) > MAX_WRITES:
             return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
-        size = sum(len(write.data or b"") for write in writes)
         if size > MAX_COMMIT_BYTES:
             return refusal(f"nothing was saved: the state takes {size} bytes; the limit is {MAX_COMMIT_BYTES}")
         return await self._commit(writes, document, transaction)
@@ -144,15 +148,18 @@ class Storage:
     async def _commit(
         self, writes: list[Write], document: Document | None, transaction: Transaction | None
     ) -> InvocationFailure | None:
+        """Commit ``writes``, of which this actor's is the last."""
         # Assume the worst first, since the commit may be cancelled.
-        trusted, outcomes, outcome = self.trusted, dict.fromkeys([write.actor for write in writes], UNKNOWN), "unknown"
+        trusted, outcome = self.trusted, "unknown"
         self.distrust()
         if transaction is not None:
-            transaction.outcomes = outcomes
+            transaction.outcomes = {write.actor: UNKNOWN for write in writes}
         started = self._host.timers.now()
         try:
-            outcomes.update(zip(list(outcomes), await self._host.store.commit(writes), strict=True))
-            outcome = "saved"
+            versions = await self._host.store.commit(writes)
+            if transaction is not None:
+                transaction.outcomes = {write.actor: one for write, one in zip(writes, versions, strict=True)}
+            version, outcome = versions[len(writes) - 1], "saved"
         except (Conflict, Fenced) as error:
             outcome = "fenced" if isinstance(error, Fenced) else "conflict"
             if transaction is not None:  # any of its actors may be the stale one, so all read their records again
@@ -160,7 +167,8 @@ class Storage:
             return self._failed(f"the state was not saved, because another writer has changed it: {error}", STALE)
         except CommitFailed as error:
             outcome = "failed"
-            outcomes.update(dict.fromkeys(outcomes, NOT_COMMITTED))
+            if transaction is not None:
+                transaction.outcomes = {}
             return self._failed(f"the state was not saved: {error}", SAVE_FAILED)
         except Exception as error:  # noqa: BLE001 - the store may be a user's
             return self._failed(f"the state may or may not have been saved: {_text(error)}", SAVE_IN_DOUBT)
@@ -172,7 +180,7 @@ class Storage:
         if document is None:
             self.trusted = trusted
         else:
-            self.adopt(document, outcomes[self.actor])
+            self.adopt(document, version)
         return None
 
     def _failed(self, reason: str, platform: str) -> InvocationFailure:

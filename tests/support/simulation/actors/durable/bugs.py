@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from orbit_net._cluster.actors.durable.activation import DurableActivation
-from orbit_net._cluster.actors.durable.reference import DurableSender
+from orbit_net._cluster.actors.durable.reference import DurableRef
 from orbit_net._cluster.actors.durable.storage import Storage
 from orbit_net._cluster.actors.durable.transaction import Transaction
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
@@ -37,10 +37,10 @@ DURABLE_BUGS = {
         TurnContext, "state", "activation.cached, None", "(activation.cached,) * 2"
     ),
     "a retry has a new sequence number": Bug(
-        DurableSender, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2
+        DurableRef, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2
     ),
     "nested calls of a retried turn have new keys": Bug(
         TurnContext, "derived_header", "if not header.slot:", "if True:", seed=11
     ),
-    "a reminder is not indexed": Bug(Storage, "entry", "document.due)", "None)"),
+    "a reminder is not indexed": Bug(Storage, "_write", "document.due)", "None)"),
 }
