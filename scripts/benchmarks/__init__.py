@@ -19,5 +19,5 @@ asking costs the event loop under measurement nothing.
     command      the command line
 
 Beside it stand ``growth`` with ``growth_report`` (what a call costs among thousands), ``workers`` (several server
-processes) and ``profile`` (where the time of a call goes).
+processes), ``durable`` (durable actors on each store) and ``profile`` (where the time of a call goes).
 """

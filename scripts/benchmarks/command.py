@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from . import picture, text
+from . import durable, picture, text
 from .codecs import table as codec_table
 from .machine import this_machine, time_of_day
 from .page import PAGE, write_section
@@ -36,6 +36,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 worst = max(worst, _bench(table, options))
         if options.only in (None, "codec") and not (options.peer or options.workload or options.json):
             _bench_codecs(options)
+        if options.only in (None, "durable") and not (options.peer or options.workload or options.json):
+            _bench_durable(options)
         return worst
     except KeyboardInterrupt:
         _say("interrupted, nothing written")
@@ -75,14 +77,25 @@ def _bench_codecs(options: argparse.Namespace) -> None:
     measured = codec_table.measure(rounds, seconds, _say)
     date = time_of_day()
     report = codec_table.document(measured, rounds, seconds, date)
-    print(codec_table.markdown(report), flush=True)
+    _publish("codec", report, codec_table.markdown(report), options)
+
+
+def _bench_durable(options: argparse.Namespace) -> None:
+    rounds, seconds, sizes = (1, 0.1, (100, 1_000)) if options.quick else (5, 0.2, (1_000, 100_000))
+    rounds, seconds = options.rounds or rounds, options.seconds or seconds
+    report = durable.document(durable.measure(rounds, seconds, sizes, _say), rounds, seconds, sizes, time_of_day())
+    _publish("durable", report, durable.markdown(report), options)
+
+
+def _publish(name: str, report: Mapping[str, object], markdown: str, options: argparse.Namespace) -> None:
+    print(markdown, flush=True)
     if options.quick and not options.output:
         return
     folder = options.output or _DOCS
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / "codec.json").write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
-    write_section("codec", codec_table.markdown(report), _page(options))
-    _say(f"wrote codec.json in {folder}, and its section of {_page(options)}")
+    (folder / f"{name}.json").write_text(json.dumps(report, indent=1) + "\n", encoding="utf-8")
+    write_section(name, markdown, _page(options))
+    _say(f"wrote {name}.json in {folder}, and its section of {_page(options)}")
 
 
 def _page(options: argparse.Namespace) -> Path:
@@ -136,7 +149,7 @@ def _parser(tables: Mapping[str, Table]) -> argparse.ArgumentParser:
     workloads = [workload.name for table in tables.values() for workload in table.workloads]
     peers = [peer.name for table in tables.values() for peer in table.peers]
     add("--quick", action="store_true", help="about a minute instead of 5, and less exact")
-    add("--only", choices=[*tables, "codec"], help="only this table")
+    add("--only", choices=[*tables, "codec", "durable"], help="only this table")
     add("--rounds", type=_positive_int, metavar="N", help=f"rounds of all peers (default {_FULL.rounds})")
     add("--seconds", type=_positive, metavar="S", help=f"length of a measurement (default {_FULL.seconds:g})")
     add("--calls", type=_positive_int, metavar="N", help="number of calls a measurement, instead of a length")

@@ -24,7 +24,7 @@ def test_section_is_replaced_and_the_others_stay(tmp_path):
 
 def test_every_table_has_a_section():
     text = PAGE.read_text("utf-8")
-    assert [name for name in [*TABLES, "codec", "scale"] if f"<!-- /{name} -->" not in text] == []
+    assert [name for name in [*TABLES, "codec", "durable", "scale"] if f"<!-- /{name} -->" not in text] == []
 
 
 def test_readme_figures_are_those_of_the_last_run():
