@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 import anyio
 import pytest
 
+from orbit_net.directory import EtcdClient
 from orbit_net.errors import AddressableNotFound, ConfigurationError, ConnectionLost, InvocationFailed, OrbitTimeout
 from orbit_net.messaging import ActorSettings, current_invocation
 from orbit_net.model import NodeStatus
@@ -68,6 +69,22 @@ async def test_a_lost_lease_is_told_once_with_what_to_do(shelf, caplog):
         assert "n1 lost its lease: etcd request to " in lost
         assert "check the connection to the directory" in lost
         assert "cannot activate Book/0: the node default:n1 has no lease" in refused
+
+
+async def test_lease_is_kept_when_every_directory_request_takes_a_quarter_of_it(shelf, caplog, monkeypatch):
+    """Registration takes two requests, so the first renewal cannot wait for its usual time."""
+    ask = EtcdClient.ask
+
+    async def slow_ask(client, *arguments, **options):
+        await anyio.sleep(LEASE / 4)
+        return await ask(client, *arguments, **options)
+
+    monkeypatch.setattr(EtcdClient, "ask", slow_ask)
+    async with leased(book_on(shelf), {"n1": LEASE}) as members:
+        lease = members.nodes["n1"].directory.lease
+        await anyio.sleep(2 * LEASE)
+        assert warnings(caplog) == []
+        assert members.nodes["n1"].directory.lease == lease
 
 
 async def test_a_clock_that_was_set_is_told_once(shelf, caplog):

@@ -47,7 +47,7 @@ class WallClock:
 _MARGIN: Final = 0.1
 """The fraction of a lease kept as a safety margin, for clock drift and for running methods to finish."""
 
-_PAUSED: Final = "this process was paused for too long"
+_PAUSED: Final = "it was not renewed in time, because this process was paused or overloaded, or the directory was slow"
 """The reason for a lease that expired although no renewal failed."""
 
 _CLAIMANTS: Final = 5
@@ -161,7 +161,9 @@ class Membership:
     async def _renew(self, incarnation: Incarnation) -> None:
         """Renew the lease periodically, and return when etcd reports that it has expired."""
         # Renew at a third of the TTL, which leaves time to fail over from an unresponsive endpoint.
-        third = pause = self._seconds / 3
+        third = self._seconds / 3
+        # A slow registration has used up part of the lease: leave the first renewal its whole timeout.
+        pause = max(0.0, min(third, incarnation.until - third - anyio.current_time()))
         clock = WallClock(time.time(), anyio.current_time())
         while True:
             await anyio.sleep(pause)
