@@ -43,7 +43,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance web-clients docs build release lock clean
+.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos wallets administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance web-clients docs build release lock clean
 
 EVERYDAY := demo gen test lint types docs build clean
 describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
@@ -67,7 +67,7 @@ test: .venv/installed ## run the quick tests
 	$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases
 
 test-all: test-ci ## run everything that make test leaves out
-	$(MAKE) -o dist/wheel mutants invocations connect-conformance web-clients freethreaded
+	$(MAKE) -o dist/wheel mutants invocations wallets connect-conformance web-clients freethreaded
 	$(MAKE) -o dist/wheel interpreters TIER=slow
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
@@ -130,6 +130,9 @@ administer: .venv-full/installed ## mix the runbook's procedures with kills, on 
 
 chaos: .venv-full/installed ## cut, pause, kill and damage clusters of real processes, as root on Linux: SCENARIO="name…" SEED=n
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
+
+wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
+	$(BIN)/python scripts/chaos $(addprefix wallets-,sqlite keyspace etcd postgres) --seed $(SEED)
 
 invocations: .venv-full/installed ## send 100,000 invocations over a link that is cut repeatedly
 	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/cluster/actors/test_link.py -k random_cuts

@@ -9,8 +9,8 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Iterable
-from contextlib import chdir, redirect_stderr, redirect_stdout
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any, Final, Self
@@ -47,7 +47,7 @@ joins = {joins}
 [directory]
 kind = "{directory}"
 lease = {lease}
-
+{extra}
 [raft]
 election_timeout = [0.5, 1.0]
 heartbeat_interval = "100ms"
@@ -99,20 +99,25 @@ class Cluster:
 
     # --- nodes -----------------------------------------------------------------------------------
 
-    def configure(self, names: Iterable[str], peers: Iterable[str], *, joins: bool = False) -> None:
-        """Write the configuration files of some nodes."""
+    def configure(self, names: Iterable[str], peers: Iterable[str], *, joins: bool = False, extra: str = "") -> None:
+        """Write the configuration files of some nodes. ``extra`` continues ``[directory]``, and may add sections."""
         listed = "\n".join(f'{peer} = "{self.address(peer)}"' for peer in peers)
         for name in names:
             text = _FILE.format(
-                name=name, joins=json.dumps(joins), peers=listed, directory=self.directory, lease=self._lease
+                name=name,
+                joins=json.dumps(joins),
+                peers=listed,
+                directory=self.directory,
+                lease=self._lease,
+                extra=extra,
             )
             (self.folder / f"{name}.toml").write_text(text, "utf-8")
 
-    def start(self, names: Iterable[str], *, release: Path | None = None) -> None:
-        """Start nodes, with the package in ``release`` if given."""
+    def start(self, names: Iterable[str], *, release: Path | None = None, loop: str | None = None) -> None:
+        """Start nodes, with the package in ``release`` and on the event loop ``loop`` if given."""
         for name in names:
-            loop = ("asyncio", "trio")[ascii_lowercase.index(name) % 2]
-            command = [*_CLI, "serve", self._application, "--config", f"{name}.toml", "--loop", loop]
+            backend = loop or ("asyncio", "trio")[ascii_lowercase.index(name) % 2]
+            command = [*_CLI, "serve", self._application, "--config", f"{name}.toml", "--loop", backend]
             if release is not None:
                 command = ["env", f"PYTHONPATH={release}", *command]
             with (self.folder / f"{name}.log").open("a", encoding="utf-8") as log:
@@ -121,6 +126,15 @@ class Cluster:
     def kill(self, names: Iterable[str]) -> None:
         for name in names:
             self._processes.kill(name)
+
+    @contextmanager
+    def paused(self, names: Collection[str]) -> Iterator[None]:
+        """Suspend nodes during the block."""
+        for name in names:
+            self._processes.signal(name, signal.SIGSTOP)
+        yield
+        for name in names:
+            self._processes.signal(name, signal.SIGCONT)
 
     async def stop(self, names: Iterable[str]) -> None:
         """Send SIGTERM, and wait until the nodes have exited with status 0."""

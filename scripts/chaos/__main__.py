@@ -4,7 +4,8 @@ import sys
 from pathlib import Path
 
 if __name__ == "__main__":
-    sys.path.insert(1, str(Path(__file__).resolve().parents[1]))
+    root = Path(__file__).resolve().parents[2]
+    sys.path[1:1] = [str(root / "scripts"), str(root / "tests")]
     from chaos.command import main
 
     sys.exit(main())

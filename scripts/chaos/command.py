@@ -11,8 +11,9 @@ from pathlib import Path
 import anyio
 from clusters.etcd import find_etcd
 
-from chaos import actors, network, raft, transactions
+from chaos import actors, network, raft, transactions, wallets
 from chaos.scenario import Outcome, Trial
+from support.postgres_server import missing_postgres
 
 SHOWN = 10
 """Wrong things that are named."""
@@ -41,6 +42,10 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "flipped-transaction-log": (transactions.flipped_transaction_log, ()),
     "clock-set": (transactions.clock_set, ()),
     "contention": (transactions.contention, ()),
+    "wallets-sqlite": (wallets.on_sqlite, ()),
+    "wallets-keyspace": (wallets.on_keyspace, ()),
+    "wallets-etcd": (wallets.on_etcd, (no_etcd,)),
+    "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
 }
 
 

@@ -84,12 +84,17 @@ class Postgres:
         return f"postgresql://orbit:s3cret%2Fof%40the%3Atest@{host}:{port or self.port}/{database}{query}"
 
 
+def missing_postgres():
+    """Return what to install if there is no server, else None."""
+    return None if _FOUND else "PostgreSQL: install it with 'apt-get install postgresql', or set $POSTGRES_BIN"
+
+
 @contextmanager
 def postgres(pair=None, **options):
     """Run a server with these settings; skip the test where none is installed."""
     pytest.importorskip("pg8000")
-    if not _FOUND:
-        pytest.skip("no PostgreSQL here: install it with 'apt-get install postgresql', or set $POSTGRES_BIN")
+    if missing := missing_postgres():
+        pytest.skip(f"no {missing}")
     with tempfile.TemporaryDirectory(prefix="orbit-postgres-", ignore_cleanup_errors=True) as folder:
         server = Postgres(folder, pair, **options)
         try:
