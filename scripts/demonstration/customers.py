@@ -7,10 +7,10 @@ from typing import Final
 
 import anyio
 
+from orbit_net.actors import ClusterClient
 from orbit_net.errors import InvocationFailed, OrbitError
-from orbit_net.messaging import ActorNode
 
-from .expectation import expected
+from .shop import INITIAL, Account, Cart
 
 CARTS: Final = 30
 ACCOUNTS: Final = ("ann", "ben", "cat", "dan", "eve", "fay")
@@ -23,7 +23,7 @@ _LONG: Final = 60.0
 class Customers:
     """One for each cart, and some who pay each other; :meth:`run` and :meth:`pay` are their day."""
 
-    def __init__(self, shop: ActorNode) -> None:
+    def __init__(self, shop: ClusterClient) -> None:
         self.answered = 0
         """Things that are in a cart, as far as their customers know."""
         self.lost: list[str] = []
@@ -32,8 +32,10 @@ class Customers:
         """Seconds of the slowest call; whoever asks may set it back."""
         self.hosts: dict[int, str] = {}
         """The node that has answered for a cart last."""
-        self.paid = self.refused = self.cut_off = 0
-        """Payments that were made, that were not, and whose outcome nobody was told."""
+        self.paid = self.refused = 0
+        """Payments that were made, and that were rejected."""
+        self.balances = dict.fromkeys(ACCOUNTS, INITIAL)
+        """The balance of each account according to the acknowledged payments."""
         self._shop = shop
         self._over = anyio.Event()
 
@@ -44,12 +46,11 @@ class Customers:
                 tasks.start_soon(self._fill, cart)
 
     async def _fill(self, cart: int) -> None:
-        reference, number = self._shop.ref("Cart", cart, timeout=_LONG, idempotent=["add"]), 0
+        proxy = self._shop.actor(Cart, cart, timeout=_LONG)
         while not self._over.is_set():
-            number += 1
             began = anyio.current_time()
             try:
-                self.hosts[cart] = await reference.invoke("add", number=number)
+                self.hosts[cart] = await proxy.add()
                 self.answered += 1
             except OrbitError as error:
                 self.lost.append(str(error))
@@ -61,31 +62,30 @@ class Customers:
         while not self._over.is_set():
             giver, taker = random.sample(ACCOUNTS, 2)
             try:
-                refusal = await self.transfer(giver, taker, random.randrange(1, 40))
-            except OrbitError:
-                self.cut_off += 1
-            else:
-                self.paid += not refusal
-                self.refused += bool(refusal)
+                await self.transfer(giver, taker, random.randrange(1, 40))
+            except OrbitError as error:
+                self.lost.append(str(error))
             await self._rest()
 
     async def transfer(self, giver: str, taker: str, amount: int) -> str:
         """Move an amount between two accounts; return why not, or nothing."""
-        teller = self._shop.ref("Teller", random.randrange(10), timeout=_LONG)
-        refusal: str = await teller.invoke("transfer", giver, taker, amount)
-        return refusal
+        try:
+            await self._shop.actor(Account, giver, timeout=_LONG).pay(taker, amount)
+        except InvocationFailed as error:
+            self.refused += 1
+            return str(error)
+        self.paid += 1
+        self.balances[giver] -= amount
+        self.balances[taker] += amount
+        return ""
 
-    async def accounts(self) -> dict[str, dict[str, int | str]]:
-        """Return what is on each account, and on which node that is."""
-        teller = self._shop.ref("Teller", 0, timeout=_LONG)
-        with expected("an answer from each account"):
-            while True:
-                try:
-                    found: dict[str, dict[str, int | str]] = await teller.invoke("accounts", ACCOUNTS)
-                except InvocationFailed:  # a node that was away is not asked for some seconds
-                    await anyio.sleep(0.2)
-                else:
-                    return found
+    async def accounts(self) -> dict[str, tuple[int, str]]:
+        """Return the balance and the node of each account."""
+        return {name: await self._shop.actor(Account, name, timeout=_LONG).statement() for name in ACCOUNTS}
+
+    async def items(self) -> int:
+        """Return the number of items in all carts."""
+        return sum([await self._shop.actor(Cart, cart, timeout=_LONG).count() for cart in range(CARTS)])
 
     async def _rest(self) -> None:
         with anyio.move_on_after(random.uniform(0.5, 1.5) * _PAUSE):

@@ -35,18 +35,13 @@ raft = true                    # a majority of the nodes agrees on what is writt
 [peers]
 {peers}
 
-[directory]                    # which node has which actor
+[directory]                    # stores the actors' placement and state
 {directory}
 lease = 5                      # seconds until a silent node is taken for dead
 
 [raft]                         # a demo shares its machine with other work
 election_timeout = [0.5, 1.0]
 heartbeat_interval = "100ms"
-
-[transactions]                 # who was away is asked again soon
-timeout = 5
-resend_initial = "200ms"
-resend_max = 1
 """
 _PAUSE: Final = 0.05
 """Seconds between two questions to another process: asking is the only way to know."""
@@ -65,7 +60,6 @@ class Nodes:
     def __init__(self, folder: Path, endpoint: str | None = None) -> None:
         self.targets = dict(zip(LOOPS, _free_addresses(len(LOOPS)), strict=True))
         self.has_etcd = endpoint is not None
-        self.endpoints = list(self.targets.values()) if endpoint is None else [endpoint]
         self._folder = folder
         self._processes = Processes()
         self._channels = {name: new_channel(target) for name, target in self.targets.items()}
@@ -89,7 +83,7 @@ class Nodes:
 
     def start(self, name: str) -> None:
         """Start a node; it goes on from its folder."""
-        command = ["serve", "shop:new_node", "--config", f"{name}.toml", "--loop", LOOPS[name]]
+        command = ["serve", "shop:application", "--config", f"{name}.toml", "--loop", LOOPS[name]]
         with (self._folder / f"{name}.log").open("a", encoding="utf-8") as log:
             self._processes.start(
                 name, [sys.executable, "-m", "orbit_net.cli", *command], output=log, folder=self._folder

@@ -13,9 +13,7 @@ from pathlib import Path
 import anyio
 from clusters.processes import Processes
 
-from orbit_net.directory import EtcdNodeResolver
-from orbit_net.messaging import ActorNode
-from orbit_net.model import NodeId
+from orbit_net.actors import connect
 
 from .customers import Customers
 from .etcd import start_etcd
@@ -85,22 +83,19 @@ async def _play(folder: Path, directory: str, picture: Path | None) -> None:
             narrator = Narrator(list(nodes.targets.values()), f"{_command()} top --plaintext {target}")
             tasks.start_soon(narrator.run)
             await _start(nodes, narrator, folder)
-            async with (
-                EtcdNodeResolver(nodes.endpoints) as resolver,
-                ActorNode(NodeId("customers"), resolver) as shop,
-            ):
+            async with connect(list(nodes.targets.values())) as shop:
                 await Story(nodes, Customers(shop), narrator, picture).tell()
             tasks.cancel_scope.cancel()
 
 
 async def _start(nodes: Nodes, narrator: Narrator, folder: Path) -> None:
     """Start all nodes, which choose their leader."""
-    etcd = "An etcd beside them knows which node has what. " if nodes.has_etcd else ""
+    etcd = "An etcd beside them stores the actors and their placement. " if nodes.has_etcd else ""
     await narrator.announce(
         "Start three nodes",
         f"Each is a process of its own; a and c run on asyncio, b on trio. {etcd}Their files and logs are in "
         f"{folder}, and the first is started by",
-        "orbit-net serve shop:new_node --config a.toml --loop asyncio",
+        "orbit-net serve shop:application --config a.toml --loop asyncio",
     )
     began = anyio.current_time()
     for name in LOOPS:
@@ -108,7 +103,5 @@ async def _start(nodes: Nodes, narrator: Narrator, folder: Path) -> None:
     for name in LOOPS:
         await nodes.wait_ready(name)
     leader = await nodes.leader()
-    narrator.note(
-        f"all are ready after {anyio.current_time() - began:.1f} s, and have elected {leader}: the leader puts in "
-        "order what all of them write"
-    )
+    role = "" if nodes.has_etcd else ": the leader puts in order what all of them write"
+    narrator.note(f"all are ready after {anyio.current_time() - began:.1f} s, and have elected {leader}{role}")

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Collection
 from pathlib import Path
 
 import anyio
 
-from orbit_net.directory import EtcdClient
-
 from .customers import CARTS, Customers
 from .expectation import expect, expected
 from .narrator import Narrator
 from .nodes import LOOPS, Nodes
-from .shop import CARTS as PREFIX
 from .shop import INITIAL
 
 
@@ -47,7 +43,7 @@ class Story:
         await self._narrator.announce(
             "Use them",
             f"{CARTS} customers fill {CARTS} shopping carts, and go on with that until the end. A cart is an object "
-            "with a memory (an actor). It lives on one of the nodes, and can be called from anywhere.",
+            "whose state the cluster stores (a durable actor). It lives on one node, and can be called from anywhere.",
         )
         with expected("an answer from each cart"):
             while len(customers.hosts) < CARTS:
@@ -57,22 +53,21 @@ class Story:
 
     async def _move_money(self) -> None:
         customers = self._customers
-        accounts = await customers.accounts()
+        hosts = {name: host for name, (_, host) in (await customers.accounts()).items()}
         giver = "ann"
-        taker = next((name for name, one in accounts.items() if one["node"] != accounts[giver]["node"]), "")
-        expect(taker != "", "accounts on different nodes")
+        taker = next((name for name, host in hosts.items() if host != hosts[giver]), "ben")
         await self._narrator.announce(
             "Move money",
-            f"Ann pays {taker.title()} 30. Their accounts are on different nodes, {accounts[giver]['node']} and "
-            f"{accounts[taker]['node']}, and both have to change, or neither (a transaction). Then she tries to pay "
+            f"Ann pays {taker.title()} 30. Their accounts are actors too, on the nodes {hosts[giver]} and "
+            f"{hosts[taker]}, and both have to change, or neither (a transaction). Then she tries to pay "
             "1,000, which she does not have.",
         )
         refusal = await customers.transfer(giver, taker, 30)
         expect(not refusal, f"a payment, and not: {refusal}")
         refusal = await customers.transfer(giver, taker, 1_000)
-        expect("not enough money" in refusal, f"a refusal for want of money, and not: {refusal or 'a payment'}")
+        expect("insufficient funds" in refusal, f"a refusal for want of money, and not: {refusal or 'a payment'}")
         accounts = await customers.accounts()
-        found = [accounts[name]["money"] for name in (giver, taker)]
+        found = [accounts[name][0] for name in (giver, taker)]
         expect(found == [INITIAL - 30, INITIAL + 30], f"70 and 130 on the accounts, and not {found}")
         self._narrator.note(
             f"Ann has 70 now, {taker.title()} 130; the second payment was refused, and has changed nothing"
@@ -152,19 +147,15 @@ class Story:
             "Count",
             "What the nodes have written down has to be what the customers were told: nothing lost, nothing twice.",
         )
-        async with EtcdClient(list(self._nodes.targets.values())) as store:
-            pairs = (await store.range(PREFIX, PREFIX[:-1] + b"0")).kvs
-        items = sum(json.loads(pair.value)["items"] for pair in pairs)
+        items = await customers.items()
         self._expect_answers()
         expect(items == customers.answered, f"{customers.answered:,} things in the carts, and not {items:,}")
         self._narrator.note(f"calls made: {customers.answered:,}, things in the carts: {items:,}; lost: 0, twice: 0")
-        accounts = await customers.accounts()
-        total = sum(int(one["money"]) for one in accounts.values())
-        expect(total == INITIAL * len(accounts), f"{INITIAL * len(accounts):,} on all accounts, and not {total:,}")
-        self._narrator.note(f"money on all accounts: {total:,}, as at the beginning, after {customers.paid:,} payments")
+        balances = {name: money for name, (money, _) in (await customers.accounts()).items()}
+        expect(balances == customers.balances, f"the balances {customers.balances}, and not {balances}")
         self._narrator.note(
-            f"{customers.refused:,} more were refused, for want of money or while the node of an account was away, and "
-            f"{customers.cut_off:,} cut off by the kill; none was made by half"
+            f"money on all accounts: {sum(balances.values()):,}, as at the beginning, after {customers.paid:,} "
+            f"payments and {customers.refused:,} refusals; each balance is what its customer expects"
         )
         await self._narrator.show_nodes()
 

@@ -12,7 +12,6 @@ import anyio
 import pytest
 from administration.cluster import Cluster
 from administration.ledger import Ledger
-from demonstration.shop import CARTS
 
 import orbit_net
 from orbit_net.directory import EtcdClient, EtcdNodeResolver
@@ -26,6 +25,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 ROOT = Path(__file__).parents[2]
 RELEASE = "3c412de"
 SHOP = "scripts/demonstration/shop.py"
+CARTS = b"/carts/"
+"""The prefix of the keys under which the release's application stores its carts."""
 CART_COUNT = 12
 PAUSE = 0.05
 """Seconds between two calls of one caller, which leaves the nodes enough CPU to start."""

@@ -1,5 +1,6 @@
-"""The README's install line and hello, run as written except for the address."""
+"""The README's install line and examples, run as written except for the address."""
 
+import os
 import re
 import shlex
 import shutil
@@ -9,6 +10,9 @@ from pathlib import Path
 
 import pytest
 from pure.hello import run_hello
+
+from support.etcd_server import free_ports
+from support.patience import HANG
 
 pytestmark = pytest.mark.once
 
@@ -58,6 +62,22 @@ def test_hello_works_in_an_empty_environment(install_line, tmp_path, monkeypatch
     pip = [sys.executable, "-m", "pip", "--python", programs / "python"]
     run([*pip, *shlex.split(install_line(project))[1:], "--no-compile", "-c", ROOT / "constraints.txt"], project)
     run_hello(programs, tmp_path)
+
+
+@pytest.mark.slow
+def test_wallet_keeps_its_balance_when_the_node_is_killed(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    for name, text in re.findall(r"^```python\n# (wallet.py|pay.py)\n(.*?)^```", README, re.DOTALL | re.MULTILINE):
+        (tmp_path / name).write_text(text.replace("127.0.0.1:50051", address), "utf-8")
+    [serve] = re.findall(r"^.* orbit-net serve wallet.*$", README, re.MULTILINE)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"
+    for balance in (b"15\n", b"30\n"):
+        command = ["env", f"PATH={path}", f"ORBIT_NET_NODE_LISTEN={address}", *shlex.split(serve)]
+        with subprocess.Popen(command, cwd=tmp_path) as node:
+            try:
+                assert subprocess.check_output([sys.executable, "pay.py"], cwd=tmp_path, timeout=HANG) == balance
+            finally:
+                node.kill()
 
 
 def test_nothing_recommends_installing_by_bare_name():

@@ -95,11 +95,7 @@ class Reader:
         done = subprocess.run(
             *(command,), shell=True, cwd=self.folder, env=self._env, capture_output=True, text=True, timeout=HANG
         )
-        if "1000" in command:
-            assert (done.returncode, done.stdout) == (1, "")
-            assert "insufficient funds" in done.stderr
-        else:
-            assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
+        assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
         self._printed += done.stdout
 
     def leave(self):
