@@ -1,18 +1,21 @@
 """The state store in etcd, or in the key space, which has the same API.
 
 <prefix>/<namespace>:state/format                the format, in decimal
-<prefix>/<namespace>:state/written               empty: each batch puts it, since etcd's quota ignores nested puts
+<prefix>/<namespace>:state/written               the random ID of the last batch
 <prefix>/<namespace>:state/actors/<ID>           {"fence":"<19 digits>","due":<number or null>,"record":<data>}
 <prefix>/<namespace>:state/due/<19 digits>/<ID>  empty: the reminder index
 
 The keys are beside those of the actor directory and not among them, because every node watches those. A record's
 version is its ``mod_revision``. The fencing token starts the value and has a fixed width, so that etcd can compare it.
+The history of ``written`` shows which batch made a revision. Its put also applies etcd's quota, which ignores nested
+puts.
 """
 
 from __future__ import annotations
 
 import re
 from contextlib import contextmanager, suppress
+from secrets import token_hex
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
@@ -115,6 +118,10 @@ def _has_version(key: bytes, version: int) -> Compare:
     return Compare(result=CompareCompareResult.EQUAL, target=CompareCompareTarget.MOD, key=key, mod_revision=version)
 
 
+def _versions(commit: Commit, revision: int) -> list[int]:
+    return [write.version if write.data is None else revision for write in commit]
+
+
 def _was_not_applied(error: OrbitError) -> bool:
     """Return whether a write that failed with ``error`` certainly never reached the Raft log, or had no effect."""
     if isinstance(error, ConnectError) or isinstance(error.__cause__, ConnectError):
@@ -180,8 +187,9 @@ class EtcdBackend:
     async def write(self, commits: Sequence[Commit]) -> Sequence[Outcome]:
         """Apply the commits. A lost request is resent: its conditions keep it from being applied twice."""
         request = TxnRequest(success=[RequestOp(request_txn=self._keys.transaction(commit)) for commit in commits])
+        batch = token_hex(16).encode()
         if any(write.data is not None for commit in commits for write in commit):
-            request.success.append(RequestOp(request_put=PutRequest(key=self._keys.written)))
+            request.success.append(RequestOp(request_put=PutRequest(key=self._keys.written, value=batch)))
         in_doubt = 0
 
         async def send(channel: Channel, options: CallOptions) -> TxnResponse:
@@ -200,26 +208,52 @@ class EtcdBackend:
             if in_doubt == 1 and isinstance(error, RpcError) and _NO_SPACE in text:
                 return [CommitUnknown(text) if one else CommitFailed(text) for one in await self._changes(commits)]
             raise (CommitUnknown if in_doubt else CommitFailed)(text) from error
-        revision, outcomes, rejected = revision_of(answer), list["Outcome"](), []
-        for commit, response in zip(commits, answer.responses[: len(commits)], strict=True):
+        outcomes, rejected, doubtful = dict[int, "Outcome"](), list[int](), list[int]()
+        for index, (commit, response) in enumerate(zip(commits, answer.responses[: len(commits)], strict=True)):
             if response.response_txn is not None and response.response_txn.succeeded:
-                outcomes.append([write.version if write.data is None else revision for write in commit])
+                outcomes[index] = _versions(commit, revision_of(answer))
             else:
-                rejected.append(len(outcomes))
-                outcomes.append(CommitUnknown(f"the response of {self.name} to a commit was lost"))
-        if rejected and not in_doubt:
+                (doubtful if in_doubt and any(write.data is not None for write in commit) else rejected).append(index)
+        if doubtful:
+            written = await self._written_by(batch, [commits[index] for index in doubtful])
+            lost = f"the response of {self.name} to a commit was lost"
+            for index in doubtful:
+                revisions = [written[w.actor] for w in commits[index] if w.data is not None and w.actor in written]
+                outcomes[index] = _versions(commits[index], revisions[0]) if revisions else CommitUnknown(lost)
+        if rejected:
             for index, change in zip(rejected, await self._changes([commits[one] for one in rejected]), strict=True):
                 outcomes[index] = change or Conflict(f"{commits[index][0].actor} was changed concurrently")
-        return outcomes
+        return [outcomes[index] for index in range(len(commits))]
+
+    async def _written_by(self, batch: bytes, commits: Sequence[Commit]) -> dict[str, int]:
+        """Return the versions of those records that an earlier attempt of ``batch`` certainly wrote.
+
+        This happens to the batches in flight whenever the leader dies. Equal data would be no proof, since another
+        writer may have made the same change.
+        """
+        found: dict[str, int] = {}
+        with suppress(StorageError):
+            versions = {actor: version for actor, (version, _) in (await self._stored(commits)).items()}
+            before = {write.version for commit in commits for write in commit}
+            for revision in sorted(set(versions.values()) - before):
+                pairs = (await self._range(RangeRequest(key=self._keys.written, revision=revision))).kvs
+                if pairs and (pairs[0].value, pairs[0].mod_revision) == (batch, revision):
+                    found |= {actor: revision for actor, version in versions.items() if version == revision}
+        return found
+
+    async def _stored(self, commits: Sequence[Commit]) -> dict[str, tuple[int, int]]:
+        """Return the current version and fencing token of the commits' records."""
+        actors = [write.actor for commit in commits for write in commit]
+        stored: dict[str, tuple[int, int]] = {}
+        for start in range(0, len(actors), PAGE):
+            found = await self.read(actors[start : start + PAGE])
+            stored |= {actor: (record.version, record.fence) for actor, record in found.items()}
+        return stored
 
     async def _changes(self, commits: Sequence[Commit]) -> list[CommitFailed | None]:
         """Return, for each commit, why its conditions do not hold now. Unread records count as changed."""
-        actors = [write.actor for commit in commits for write in commit]
-        stored: dict[str, tuple[int, int]] = {}
         with suppress(StorageError):
-            for start in range(0, len(actors), PAGE):
-                found = await self.read(actors[start : start + PAGE])
-                stored |= {actor: (record.version, record.fence) for actor, record in found.items()}
+            stored = await self._stored(commits)
             return [rejection(commit, stored) for commit in commits]
         return [Conflict(f"{commit[0].actor} was changed concurrently") for commit in commits]
 

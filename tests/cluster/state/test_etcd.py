@@ -1,9 +1,11 @@
 """The store in etcd and in the key space: its layout, lost messages, a full store, and the growth of the history."""
 
+from unittest.mock import ANY
+
 import pytest
 
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record, Write
-from orbit_net.errors import StorageError
+from orbit_net.errors import ConnectionLost, StorageError
 from orbit_net.keyspace import KeyspaceConfig
 from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
@@ -18,7 +20,7 @@ FORMAT_1 = {
     b"/orbit/default:state/actors/A/a": b'{"fence":"0000000000000000007","due":12,"record":{"n": 1}}',
     b"/orbit/default:state/due/0000000000000000012/A/a": b"",
     b"/orbit/default:state/format": b"1",
-    b"/orbit/default:state/written": b"",
+    b"/orbit/default:state/written": ANY,
 }
 
 
@@ -43,6 +45,24 @@ async def test_newer_format_is_rejected_and_a_foreign_value_is_not_a_missing_rec
         await put(PutRequest(key=b"/orbit/default:state/format", value=b"1"))
         await put(PutRequest(key=b"/orbit/default:state/actors/A/a", value=b"{}"))
         assert (await store.load("A/a")).data == b"invalid value: {}"
+
+
+@pytest.mark.parametrize("is_applied", [True, False])
+async def test_lost_response_is_recovered_only_if_this_batch_wrote_the_record(is_applied, monkeypatch):
+    txn, write = KvStub.txn, Write("A/a", 0, 0, b"1")
+
+    async def lose(stub, request, **options):
+        monkeypatch.setattr(KvStub, "txn", txn)
+        await (txn(stub, request, **options) if is_applied else rival.commit([write]))  # the same data
+        await rival.commit([Write("A/b", 0, 0, b"2")])
+        raise ConnectionLost("the leader died")
+
+    async with keyspace_cluster() as cluster, keyspace_store(cluster, "a") as store:
+        async with keyspace_store(cluster, "a") as rival:
+            await store.prepare()
+            monkeypatch.setattr(KvStub, "txn", lose)
+            [found] = await outcomes((store, [write]))
+            assert found == ([(await store.load("A/a")).version] if is_applied else CommitUnknown)
 
 
 async def test_key_space_does_not_grow_under_constant_saves():
@@ -79,13 +99,13 @@ async def test_commit_that_fills_etcd_is_reported_as_failed_only_if_it_was_not_a
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_lost_request_is_resent_and_a_lost_response_is_no_conflict(etcd_member):
+async def test_lost_request_is_resent_and_a_lost_response_is_recovered(etcd_member):
     async with relay(int(etcd_member.endpoint.rpartition(":")[2])) as link, on_etcd(f"127.0.0.1:{link.port}") as store:
         link.at(b'"first"', "drop")
         [version] = await store.commit([Write("A/a", 0, 0, b'"first"')])
         link.at(b'"second"', "drop response")
-        assert await outcomes((store, [Write("A/a", version, 0, b'"second"')])) == [CommitUnknown]
-        assert (await store.load("A/a")).data == b'"second"'
+        [version] = await store.commit([Write("A/a", version, 0, b'"second"')])
+        assert await store.load("A/a") == Record("A/a", version, 0, b'"second"')
 
 
 @pytest.mark.slow
