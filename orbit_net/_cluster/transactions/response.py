@@ -44,10 +44,11 @@ def delivery_of(
     response: TransactionMessageResponse, target: AddressableReference, message: TransactionMessage
 ) -> Delivery:
     """Return the outcome of a message for one target. Raises :class:`DecodeError`."""
+    reply = None
     if response.reply is not None:
         reply = _reply(response.reply, target, message)
-    else:
-        reply = _agreement(target, message) if response.agreed else None
+    elif response.agreed:
+        reply = _agreement(target, message)
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
     return Delivery(error, reply, response.processing_time_ms / 1_000)
 
