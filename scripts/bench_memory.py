@@ -1,8 +1,7 @@
 """Measure the memory that an idle connection takes at its client and at its server, a process each.
 
 ``python scripts/bench_memory.py [CONNECTIONS]`` makes so many (800) over loopback TCP beside as many that rest, each of
-which has served one call, and prints by how much the resident memory of both processes grew, in kB a connection. Linux
-only.
+which has served one call, and writes the growth of both processes' resident memory to the benchmark page. Linux only.
 """
 
 from __future__ import annotations
@@ -13,6 +12,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import anyio
+from benchmarks.machine import this_machine, time_of_day
+from benchmarks.page import write_section
 
 from orbit_net.client import Channel
 from orbit_net.health import OrbitHealthService
@@ -20,6 +21,13 @@ from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 
+_TEXT = """# Memory per idle connection
+
+| loop | client kB | server kB |
+| --- | --: | --: |
+{rows}
+{date}. {machine}. Growth of the resident memory by {number} connections that have each served one call.
+"""
 PAGE_KB = 4.096
 REST = 15.0
 """Seconds after which a connection without calls has given back what it needs for them."""
@@ -67,11 +75,17 @@ def main() -> None:
                 assert server.stdout is not None
                 target = server.stdout.readline().strip()
                 client, peer = anyio.run(measure, target, server.pid, int(number), backend=loop)
-                print(f"{loop}: {client:.0f} kB at the client, {peer:.0f} kB at the server")
+                print(f"| {loop} | {client:.0f} | {peer:.0f} |")
                 server.kill()
         case given:
-            for loop in ("asyncio", "trio"):
-                subprocess.run([sys.executable, __file__, "measure", loop, *(given or ["800"])], check=True)
+            [number] = given or ["800"]
+            rows = [
+                subprocess.check_output([sys.executable, __file__, "measure", loop, number], text=True)
+                for loop in ("asyncio", "trio")
+            ]
+            report = _TEXT.format(rows="".join(rows), number=number, date=time_of_day(), machine=this_machine())
+            print(report)
+            write_section("memory", report)
 
 
 if __name__ == "__main__":

@@ -6,8 +6,10 @@ import os
 import platform
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
+from statistics import median
 
 import anyio
 from benchmarks.machine import this_machine, time_of_day
@@ -19,30 +21,41 @@ from clusters.raft.cluster import Cluster
 from clusters.raft.etcd import Etcd
 
 _VALUE = "x" * 100
-_HEAD = (
-    "| cluster | clients | proposals/s | p50 ms | p99 ms | CPU µs per entry, three nodes |\n|---|---|---|---|---|---|"
-)
+_ROUNDS = 3
+_ETCD = "etcd, durable"
+_HEAD = "| cluster | clients | proposals/s | against etcd | p50 ms | p99 ms | CPU µs per entry, three nodes |"
 _TEXT = """# Raft on {python}
 
 Three nodes and a Python client, one process each on one machine, with 100-byte values. *Durable* syncs the log
-before an entry counts. Measured by `make bench-raft`, {seconds:g} s a
-row; {machine}.
-{date}, at an initial load average of {load:.1f}. On a busy machine, compare CPU time rather than rates.
+before an entry counts. Measured by `make bench-raft`: the median of {rounds} interleaved rounds of {seconds:g} s a row.
+{machine}. {date}, at an initial load average of {load:.1f}.
 """
 
+Samples = dict[tuple[str, int], list[tuple[float, float, float, float]]]
+"""By cluster and number of clients: the rate, p50, p99 and CPU time of each round."""
 Put = Callable[[str, str], Awaitable[object]]
 
 
 async def bench(seconds: float, output: Path | None) -> None:
     """Print the table."""
-    python, load = platform.python_implementation(), os.getloadavg()[0]
-    lines = [_TEXT.format(python=python, seconds=seconds, machine=this_machine(), date=time_of_day(), load=load), _HEAD]
-    print(*lines, sep="\n", flush=True)
+    python, load, date = platform.python_implementation(), os.getloadavg()[0], time_of_day()
+    samples: Samples = defaultdict(list)
+    for _ in range(_ROUNDS):
+        await _round(seconds, samples)
+    text = _TEXT.format(python=python, rounds=_ROUNDS, seconds=seconds, machine=this_machine(), date=date, load=load)
+    lines = [text, _HEAD, "|---|--:|--:|--:|--:|--:|--:|"]
+    medians = {key: [median(column) for column in zip(*rounds, strict=True)] for key, rounds in samples.items()}
+    for (kind, clients), (rate, p50, p99, cpu) in medians.items():
+        ratio = f"{rate / medians[_ETCD, clients][0]:.2f}" if (_ETCD, clients) in medians else "–"
+        lines.append(f"| {kind} | {clients} | {rate:,.0f} | {ratio} | {p50:.1f} | {p99:.1f} | {cpu:,.0f} |")
+    if find_etcd() is None:
+        lines.append("\nThere is no etcd here; `apt-get install etcd-server` adds it to the table.")
+    print(*lines, sep="\n")
+    if output is not None:
+        write_section(f"raft-{python.lower()}", "\n".join(lines), output)
 
-    def say(line: str) -> None:
-        lines.append(line)
-        print(line, flush=True)
 
+async def _round(seconds: float, samples: Samples) -> None:
     for backend in ("asyncio", "trio"):
         for durable in (False, True):
             with tempfile.TemporaryDirectory() as directory:
@@ -50,17 +63,12 @@ async def bench(seconds: float, output: Path | None) -> None:
                 async with Cluster(3, path, backend) as cluster:
                     await _warm_up(cluster)
                     kind = f"orbit_net, {backend}, {'durable' if durable else 'in memory'}"
-                    await _measure(kind, cluster.put, cluster.processes.pids, seconds, say)
-    binary = find_etcd()
-    if binary is None:
-        say("| etcd: no binary here; `apt-get install etcd-server` adds it to the table | | | | | |")
-    else:
+                    await _measure(kind, cluster.put, cluster.processes.pids, seconds, samples)
+    if (binary := find_etcd()) is not None:
         with tempfile.TemporaryDirectory() as directory:
             async with Etcd(binary, Path(directory)) as etcd:
                 await _load(etcd.put, 8, WARM_UP)
-                await _measure("etcd, durable", etcd.put, etcd.processes.pids, seconds, say)
-    if output is not None:
-        write_section(f"raft-{python.lower()}", "\n".join(lines), output)
+                await _measure(_ETCD, etcd.put, etcd.processes.pids, seconds, samples)
 
 
 async def _warm_up(cluster: Cluster) -> None:
@@ -74,7 +82,7 @@ async def _warm_up(cluster: Cluster) -> None:
         await _load(put, 8, WARM_UP)
 
 
-async def _measure(kind: str, put: Put, pids: Sequence[int], seconds: float, say: Callable[[str], None]) -> None:
+async def _measure(kind: str, put: Put, pids: Sequence[int], seconds: float, samples: Samples) -> None:
     for clients in (1, 64):
         before = cpu_seconds(pids)
         started = time.perf_counter()
@@ -83,7 +91,7 @@ async def _measure(kind: str, put: Put, pids: Sequence[int], seconds: float, say
         count = len(latencies)
         cpu = (cpu_seconds(pids) - before) / count * 1e6
         p50, p99 = (latencies[int(count * share)] * 1e3 for share in (0.5, 0.99))
-        say(f"| {kind} | {clients} | {count / elapsed:,.0f} | {p50:.1f} | {p99:.1f} | {cpu:,.0f} |")
+        samples[kind, clients].append((count / elapsed, p50, p99, cpu))
 
 
 async def _load(put: Put, clients: int, seconds: float) -> list[float]:
