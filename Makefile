@@ -23,6 +23,8 @@ UNIT := -m 'not once and not stress' --ignore=tests/tools/bench --ignore=tests/t
 # PyPy runs what its collector, its JIT and its own modules for sockets and TLS can break: the core and the parts that wait.
 # Codecs of others, examples, directories and attacks are the same Python on top of that, and would double the time.
 PYPY := -m 'not stress and (jit or not once)' tests/rpc/http2 tests/rpc/codec tests/cluster/model tests/rpc/transport tests/rpc/client tests/rpc/server tests/cluster/actors tests/cluster/raft
+# The longest searches of the slow tier run on one event loop in CI, and on the other in test-all.
+NOT_IN_CI := trio and (attacks or test_every_checkpoint or test_against_etcd)
 # The interpreter that make pypy has set up, or nothing.
 PYPY_BIN = $(wildcard .venv-pypy/bin/python)
 # Files, and folders too: a removed file changes only its folder.
@@ -43,7 +45,7 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.venv-tonic ca
 # Carry on without a program that is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos wallets administer invocations lint types pypy newest freethreaded bench bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance web-clients docs build release lock clean
+.PHONY: help gen demo demos test test-all test-ci slow interpreters coverage node-tools go-programs flaky stalls stress floods costs mutants sim-raft sim-tx sim-actors chaos wallets administer invocations lint types pypy newest freethreaded bench bench-memory bench-scale frameworks profile bench-raft bench-tx kill-tx pure pure-check interop grpcio conformance connect-conformance web-clients docs build release lock clean
 
 EVERYDAY := demo gen test lint types docs build clean
 describe = sed -n 's/^\([a-z-]*\):.*\#\# /  \1\t/p' $(MAKEFILE_LIST) | expand -t 23
@@ -69,15 +71,16 @@ test: .venv/installed ## run the quick tests
 test-all: test-ci ## run everything that make test leaves out
 	$(MAKE) -o dist/wheel mutants invocations wallets connect-conformance web-clients freethreaded
 	$(MAKE) -o dist/wheel interpreters TIER=slow
+	$(BIN)/pytest -q $(SPREAD) --tier=slow -m 'not stress' -k '$(NOT_IN_CI)' tests/cluster
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
 test-ci: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run the part of test-all that CI has time for
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors pure-check demos TIER=quick
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors pure-check demos TIER=quick CASES='not ($(NOT_IN_CI))'
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
-	$(BIN)/pytest -q $(SPREAD) --tier=slow --list-quick=.venv-full/quick-cases --ignore=tests/interop -m 'not stress'
+	$(BIN)/pytest -q $(SPREAD) --tier=slow --list-quick=.venv-full/quick-cases --ignore=tests/interop -m 'not stress' -k '$(CASES)'
 	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
 	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
 		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
@@ -148,6 +151,9 @@ types: .venv-full/installed node-tools ## run mypy and pyright
 
 bench: .venv-full/bench ## measure against grpclib, grpcio and connectrpc, on PyPy too after make pypy
 	$(BIN)/python scripts/bench.py $(if $(PYPY_BIN),--pypy $(PYPY_BIN))
+
+bench-memory: .venv-full/installed ## measure the memory of an idle connection
+	$(BIN)/python scripts/bench_memory.py
 
 bench-scale: .venv-full/installed ## measure what a call costs among thousands of calls, connections, methods
 	$(BIN)/python scripts/bench_scale.py
