@@ -1,4 +1,7 @@
-"""HTTP/1.1 connections of a server, parsed by h11 (RFC 9112).
+"""HTTP/1.1 connections of a server (RFC 9112).
+
+h11 parses the requests, with a new parser for each. Responses do not pass through it: it would validate and rebuild
+their constant headers every time, which costs more than the call itself.
 
 As for HTTP/2, a reader and a writer task own the byte stream, and handlers only queue. The reader keeps reading while a
 handler runs, because a closed connection is the only way for a client to cancel.
@@ -8,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
-from functools import lru_cache
+from functools import cache
 from http import HTTPStatus
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +29,7 @@ from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Req
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -54,28 +58,46 @@ _FIELD_OVERHEAD: Final = 28
 """HTTP/2 counts 32 bytes for each field, of which the colon, the space and the line ending are four."""
 _AUTHORITY: Final = re.compile(rb"\Ahttps?://[^/?]*", re.IGNORECASE)
 _REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
-_CLOSE: Final = (b"connection", b"close")
-_END: Final = h11.EndOfMessage()
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_FRAMING: Final = frozenset({b"connection", b"content-length", b"transfer-encoding"})
+_FIELD_LINE: Final = re.compile(rb"[!#-'*+.0-9^-z|~-]+: [^\x00-\x08\n-\x1f\x7f]*\r\n")
 
 
-def _response(template: HeaderTemplate, *extra: Field) -> h11.Response:
+@cache
+def _constant_head(template: HeaderTemplate) -> bytes:
     status = int(template.fields[0][1])
-    # Forwarded raw metadata may have spaces at its ends, which h11 rejects.
-    headers = [*template.fields[1:], *((name, value.strip()) for name, value in extra)]
-    return h11.Response(status_code=status, headers=headers, reason=_REASONS.get(status, b""))
+    return b"HTTP/1.1 %d %s\r\n%s" % (status, _REASONS.get(status, b""), _field_lines(template.fields[1:]))
 
 
-_plain_response: Final = lru_cache(maxsize=512)(_response)
-"""For heads without metadata. Validating the headers is a tenth of the cost of a small call."""
+def _field_lines(fields: Sequence[Field]) -> bytes:
+    """Return the lines of a head, without any that would change the framing. Raises :class:`LocalProtocolError`."""
+    lines = [b"%s: %s\r\n" % field for field in fields if field[0] not in _FRAMING]
+    if not all(map(_FIELD_LINE.fullmatch, lines)):
+        raise LocalProtocolError("a header has a character that HTTP/1.1 does not allow")
+    return b"".join(lines)
 
 
 class Http1Exchange(BufferedExchange):
-    """The current request of an HTTP/1.1 connection."""
+    """The current request of an HTTP/1.1 connection. :meth:`start` raises :class:`LocalProtocolError` for a bad header.
 
-    def __init__(self, connection: Http1Connection, request: Request) -> None:
+    Attributes:
+        keep_alive: Whether another request may follow.
+        awaits_continue: Whether the client sends its body only after 100 Continue (RFC 9110 §10.1.1).
+    """
+
+    keep_alive = awaits_continue = False
+    _chunked = True
+
+    def __init__(self, connection: Http1Connection, request: Request, version: bytes = b"1.0") -> None:
         super().__init__(request, connection.peer, connection.counters, connection.changed)
         self.writer = self._connection = connection
         self.attributes = connection.transport
+        if version < b"1.1":
+            self._chunked = False
+        else:
+            self.keep_alive = request.get(b"connection") is None or not any(
+                name == b"connection" and b"close" in value.lower() for name, value in request.headers
+            )
 
     @property
     def queued(self) -> int:
@@ -83,39 +105,48 @@ class Http1Exchange(BufferedExchange):
 
     async def arrival(self) -> None:
         if not self.finished:
-            self._connection.ask_for_body()
+            self._ask_for_body()
         await super().arrival()
 
+    def _ask_for_body(self) -> None:
+        if self.awaits_continue:
+            self.awaits_continue = False
+            self._connection.send(_CONTINUE)
+
+    def _head(self, template: HeaderTemplate, extra: Sequence[Field], framing: bytes) -> bytes:
+        if self._connection.draining:
+            self.keep_alive = False
+        closing = b"" if self.keep_alive else b"connection: close\r\n"
+        return b"".join((_constant_head(template), _field_lines(extra) if extra else b"", framing, closing, b"\r\n"))
+
     def start(self, template: HeaderTemplate, extra: Sequence[Field]) -> None:
-        if self.finished:
-            return
-        whole = bool(extra) and extra[-1][0] == b"content-length"
-        if self._connection.closes_after(self, whole=whole):
-            extra = [*extra, _CLOSE]
-        if not whole:
-            self._connection.ask_for_body()
-        self._connection.send((_plain_response if len(extra) == whole else _response)(template, *extra))
+        if not self.finished:
+            # HTTP/1.0 has no chunks: its body ends with the connection.
+            head = self._head(template, extra, b"transfer-encoding: chunked\r\n" if self._chunked else b"")
+            self._ask_for_body()
+            self._connection.send(head)
 
     def write(self, data: bytes) -> bool:
-        if not self.finished:
-            self._connection.send(h11.Data(data))
+        if data and not self.finished:
+            self._connection.send(b"%x\r\n%s\r\n" % (len(data), data) if self._chunked else data)
         return self._has_room(len(data))
 
     def end(self, trailers: Sequence[Field] = ()) -> None:
         if not self.finished:
             self.finished = True
-            self._connection.send(_END)
+            if self._chunked:
+                self._connection.send(b"0\r\n\r\n")
 
     def respond(self, template: HeaderTemplate, extra: Sequence[Field], body: bytes) -> None:
-        connection = self._connection
-        if connection.corked:
-            super().respond(template, extra, body)
+        if self.finished:
             return
-        connection.cork()
-        try:
-            super().respond(template, extra, body)
-        finally:
-            connection.uncork()
+        if not self.complete:  # the rest of the request is discarded if it is small and on its way
+            length = self.request.content_length
+            if length is None or length > _MAX_DISCARD or self.awaits_continue:
+                self.keep_alive = False
+        head = self._head(template, extra, b"content-length: %d\r\n" % len(body))
+        self.finished = True
+        self._connection.send(head if self.request.method == b"HEAD" else head + body)
 
     def reset(self, error_code: int) -> None:
         if not self.finished:
@@ -159,7 +190,7 @@ class Http1Connection:
         self.error: str | None = None
         """Why the connection ended, unless that was graceful."""
         self.queued = 0
-        self.corked = False
+        self.corked = self.draining = False
         self._settings = settings = context.settings
         self._timers = context.timers
         self._dispatcher = dispatcher
@@ -175,7 +206,7 @@ class Http1Connection:
         self._pipelined = False
         """Whether those bytes wait for the writer task to parse them."""
         self._discarded = 0
-        self._draining = self._closing = False
+        self._closing = False
         self._age = ConnectionAge(settings.life, born=began, chance=chance)
         self._max_idle = settings.life.max_idle or _MAX_IDLE
         self._timer: Timer | None = None
@@ -210,13 +241,13 @@ class Http1Connection:
 
     def drain(self) -> None:
         """Close after the current request, or now if the connection is idle."""
-        self._draining = True
+        self.draining = True
         if self._exchange is None and not self._unparsed and self._first_due == inf:
             self.finish()
 
     def close(self, message: str) -> None:
         """Fail the current call with UNAVAILABLE, flush and close."""
-        self._draining = True
+        self.draining = True
         if self._exchange is not None:
             self._exchange.fail(Failure(Status.UNAVAILABLE, message))
         self.finish()
@@ -304,7 +335,8 @@ class Http1Connection:
                 is_new = True
             elif exchange.complete:
                 return
-            self._parse_body(exchange)
+            if not exchange.complete:
+                self._parse_body(exchange)
         except h11.RemoteProtocolError as error:
             self._reject(error.error_status_hint, str(error))
             return
@@ -314,11 +346,6 @@ class Http1Connection:
         elif exchange.released:
             self._next_request()
 
-    def ask_for_body(self) -> None:
-        """Send 100 Continue if the client waits for it (RFC 9110 §10.1.1)."""
-        if self._http.they_are_waiting_for_100_continue:
-            self.send(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
-
     def _parse_head(self) -> Http1Exchange | None:
         http = self._http
         buffered = http.trailing_data[0]
@@ -326,27 +353,42 @@ class Http1Connection:
         if not isinstance(event, h11.Request):
             return None
         self._first_due, self._unparsed, self._discarded = inf, 0, 0
-        headers, size = list(event.headers), len(buffered) - len(http.trailing_data[0])
+        rest = http.trailing_data[0]
+        headers, size = [(name.lower(), value) for name, value in event.headers.raw_items()], len(buffered) - len(rest)
         target = event.target if event.target[:1] == b"/" else _AUTHORITY.sub(b"", event.target)
         request = Request(event.method, target, headers, size + _FIELD_OVERHEAD * len(headers))
-        self._exchange = Http1Exchange(self, request)
+        self._exchange = Http1Exchange(self, request, event.http_version)
+        self._exchange.awaits_continue = http.they_are_waiting_for_100_continue
         # h11 tolerates these, but a proxy in front may see another end of the request (RFC 9112 §11.2).
         lines = len(headers) + 2
         if buffered.count(b"\n", 0, size) != lines or buffered.count(b"\r\n", 0, size) != lines:
             raise h11.RemoteProtocolError("a header is folded, or a line does not end with CRLF")
-        if request.get(b"transfer-encoding") and (request.get(b"content-length") or event.http_version != b"1.1"):
+        if not request.get(b"transfer-encoding"):
+            # Fast path: the body has arrived with the head. h11 has validated its length.
+            if (length := int(request.get(b"content-length") or 0)) <= len(rest):
+                self._end_request(self._exchange, rest[:length], rest[length:])
+        elif request.get(b"content-length") or event.http_version != b"1.1":
             raise h11.RemoteProtocolError("transfer-encoding is not allowed with content-length or in HTTP/1.0")
         return self._exchange
 
     def _parse_body(self, exchange: Http1Exchange) -> None:
         http = self._http
         while isinstance(event := http.next_event(), h11.Data):
+            exchange.awaits_continue = False
             exchange.feed(event.data)
         if isinstance(event, h11.EndOfMessage):
-            exchange.feed(b"", last=True)
-            self._unparsed, self._read_due = len(http.trailing_data[0]), inf
+            self._end_request(exchange, b"", http.trailing_data[0])
         else:
             self._expect_body()
+
+    def _end_request(self, exchange: Http1Exchange, last: bytes, rest: bytes) -> None:
+        """Pass on the ``last`` part of the body, and keep the ``rest`` for the next request."""
+        exchange.awaits_continue = False
+        exchange.feed(last, last=True)
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=self._settings.max_header_list)
+        self._unparsed, self._read_due = len(rest), inf
+        if rest:
+            self._http.receive_data(rest)
 
     def _expect_body(self) -> None:
         exchange = self._exchange
@@ -361,7 +403,7 @@ class Http1Connection:
         if http_status == 431:
             reason = f"the headers are larger than the limit of {self._settings.max_header_list} (max_header_list)"
         self.error = text = f"invalid HTTP/1.1 request: {reason}" if status is None else reason
-        self._draining = True
+        self.draining = True
         exchange = self._exchange
         if exchange is not None and (exchange.on_failure is not None or exchange.released):
             exchange.fail(Failure(status or Status.INVALID_ARGUMENT, text))
@@ -376,14 +418,13 @@ class Http1Connection:
         self._next_request()
 
     def _next_request(self) -> None:
-        http, exchange = self._http, self._exchange
+        exchange = self._exchange
         assert exchange is not None
         if self._closing:
             return
-        if self._draining or http.our_state is not h11.DONE or self._discarded > _MAX_DISCARD:
+        if self.draining or not exchange.keep_alive or self._discarded > _MAX_DISCARD:
             self.finish()
         elif exchange.complete:
-            http.start_next_cycle()
             self._exchange = None
             if self._unparsed:  # a pipelined request: the writer task parses it, after a turn of the event loop
                 self._pipelined = True
@@ -391,24 +432,14 @@ class Http1Connection:
             else:
                 self._read_due = self._timers.now() + self._max_idle
 
-    def closes_after(self, exchange: Http1Exchange, *, whole: bool) -> bool:
-        """Return whether the connection ends with the response that starts now. ``whole``: it also ends now."""
-        if self._draining:
-            return True
-        if exchange.complete or not whole:
-            return False
-        length = exchange.request.content_length
-        return length is None or length > _MAX_DISCARD or self._http.they_are_waiting_for_100_continue
-
     # --- writing ---
 
-    def send(self, event: h11.Event) -> None:
+    def send(self, data: bytes) -> None:
         """Queue a part of the response."""
-        if data := self._http.send(event):
-            self._out.append(data)
-            self.queued += len(data)
-            if not self.corked:
-                self.uncork()
+        self._out.append(data)
+        self.queued += len(data)
+        if not self.corked:
+            self.uncork()
 
     def cork(self) -> None:
         """Defer writing until :meth:`uncork`."""

@@ -6,6 +6,8 @@ import anyio
 import pytest
 from anyio.streams.tls import TLSAttribute
 
+from orbit_net._rpc.server.web.http1 import _field_lines
+from orbit_net.errors import LocalProtocolError
 from orbit_net.server import ConnectionLimits, LifeSettings, Server, ServerSettings
 from orbit_net.testing import virtual_time
 from support.patience import HANG
@@ -58,6 +60,25 @@ async def test_pipelined_and_split_requests_are_answered_in_order():
         await client.stream.send(chunked[-9:] + HEAD + b"Connection: close\r\nContent-Length: 2\r\n\r\n{}")
         assert [(await client.response()).json for _ in range(2)] == [{"service": "a"}, {}]
         assert await client.is_closed()
+
+
+async def test_http_1_0_gets_a_stream_without_chunks_and_an_upgrade_is_ignored():
+    async with web_client("http1") as client:
+        await client.stream.send(HEAD + b"Connection: upgrade\r\nUpgrade: h2c\r\nContent-Length: 2\r\n\r\n{}")
+        assert (await client.response()).status == 200
+        old = WHOLE.replace(b"Write HTTP/1.1", b"Repeat HTTP/1.0\r\nAccept: text/event-stream")
+        await client.stream.send(old)
+        received = b"".join([data async for data in client.stream])
+    assert received.endswith(b"connection: close\r\n\r\n" + b"data: {}\n\n" * 2 + b"event: end\ndata: {}\n\n")
+
+
+def test_response_headers_cannot_change_the_framing():
+    assert _field_lines([(b"content-length", b"1"), (b"a-b_c.1", b"\xe4\t d"), (b"transfer-encoding", b"x")]) == (
+        b"a-b_c.1: \xe4\t d\r\n"
+    )
+    for field in [(b"a", b"b\r\nc: d"), (b"a", b"b\n"), (b"a", b"\0"), (b"a b", b"c"), (b"", b"c")]:
+        with pytest.raises(LocalProtocolError):
+            _field_lines([field])
 
 
 async def test_only_a_body_that_will_be_read_is_asked_for():
