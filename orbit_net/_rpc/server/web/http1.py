@@ -26,6 +26,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.http2.connection_age import ConnectionAge
 from orbit_net._rpc.server.web.dispatcher import HttpError
 from orbit_net._rpc.server.web.exchange import HIGH_WATER, BufferedExchange, Request
+from orbit_net._rpc.server.web.head_cache import HeadCache
 from orbit_net._rpc.transport.loss import LOST, describe_loss
 from orbit_net._rpc.transport.socket import close_stream, end_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
@@ -196,6 +197,7 @@ class Http1Connection:
         self._dispatcher = dispatcher
         self._submit = submit
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=settings.max_header_list)
+        self._heads = HeadCache()
         self._send_now: Callable[[list[bytes]], bool] | None = getattr(transport, "send_now", None)
         self._exchange: Http1Exchange | None = None
         self._out: list[bytes] = []
@@ -311,8 +313,14 @@ class Http1Connection:
         return exchange.full or self._unparsed >= HIGH_WATER
 
     def _received(self, data: bytes) -> None:
-        self._http.receive_data(data)
         exchange = self._exchange
+        if exchange is None and not (self._unparsed or self._writing) and (known := self._heads.find(data)):
+            exchange = self._exchange = Http1Exchange(self, known[0], b"1.1")
+            exchange.feed(known[1], last=True)
+            self._read_due = inf
+            self._dispatch(exchange)
+            return
+        self._http.receive_data(data)
         if exchange is None or exchange.complete:
             if exchange is None and not self._unparsed:
                 self._read_due = self._timers.now() + self._settings.patience.frame
@@ -341,10 +349,13 @@ class Http1Connection:
             self._reject(error.error_status_hint, str(error))
             return
         if is_new:
-            if (call := self._dispatcher.dispatch(exchange)) is not None:
-                self._submit(call)
+            self._dispatch(exchange)
         elif exchange.released:
             self._next_request()
+
+    def _dispatch(self, exchange: Http1Exchange) -> None:
+        if (call := self._dispatcher.dispatch(exchange)) is not None:
+            self._submit(call)
 
     def _parse_head(self) -> Http1Exchange | None:
         http = self._http
@@ -362,8 +373,11 @@ class Http1Connection:
         # h11 tolerates these, but a proxy in front may see another end of the request (RFC 9112 §11.2).
         lines = len(headers) + 2
         if buffered.count(b"\n", 0, size) != lines or buffered.count(b"\r\n", 0, size) != lines:
-            raise h11.RemoteProtocolError("a header is folded, or a line does not end with CRLF")
+            raise h11.RemoteProtocolError(
+                "a header is folded, content-length is repeated, or a line does not end with CRLF"
+            )
         if not request.get(b"transfer-encoding"):
+            self._heads.add(buffered[:size], request)
             # Fast path: the body has arrived with the head. h11 has validated its length.
             if (length := int(request.get(b"content-length") or 0)) <= len(rest):
                 self._end_request(self._exchange, rest[:length], rest[length:])

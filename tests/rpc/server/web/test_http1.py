@@ -72,6 +72,46 @@ async def test_http_1_0_gets_a_stream_without_chunks_and_an_upgrade_is_ignored()
     assert received.endswith(b"connection: close\r\n\r\n" + b"data: {}\n\n" * 2 + b"event: end\ndata: {}\n\n")
 
 
+async def test_a_repeated_head_gets_its_own_body_and_deadline():
+    seen = []
+
+    async def hook(call):
+        seen.append((call.deadline is not None, call.metadata.popall("a", None)))
+
+    async with web_client("http1", Notes(hook)) as client:
+        for text in ("a", "b", "c" * 100, ""):
+            body = b'{"service":"%s"}' % text.encode()
+            response = await client.post("Write", body, {**JSON, "connect-timeout-ms": "100000", "a": "b"})
+            assert response.json.get("service", "") == text
+        await client.post("Write")
+        await client.stream.send(WHOLE)
+        await client.response()
+        await client.stream.send(WHOLE * 2 + WHOLE[:-1])
+        await client.stream.send(b"}")
+        assert [(await client.response()).json for _ in range(3)] == [{}] * 3
+        for _ in range(2):
+            await client.stream.send(HEAD + b"CONTENT-LENGTH: 2\r\n\r\n")
+            await client.stream.send(b"{}")
+            assert (await client.response()).json == {}
+    assert seen == [(True, ["b"])] * 4 + [(False, None)] * 7
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (b"Content-Length: 2\r\n\r\n{}", b"Content-Length: 3\r\nContent-Length: 2\r\n\r\n{} "),
+        (b"Content-Length: 2\r\n\r\n{}", b"Content-Length: \r\n\r\n"),
+        (b"Content-Length: 2\r\n\r\n{}", b"Content-Length: 2\r\n" + CHUNKED + b"{}"),
+    ],
+    ids=range(3),
+)
+async def test_a_head_like_an_earlier_one_is_still_checked(first, second):
+    async with web_client("http1") as client:
+        for tail, status in ((first, 200), (second, 400)):
+            await client.stream.send(HEAD + tail)
+            assert (await client.response()).status == status
+
+
 def test_response_headers_cannot_change_the_framing():
     assert _field_lines([(b"content-length", b"1"), (b"a-b_c.1", b"\xe4\t d"), (b"transfer-encoding", b"x")]) == (
         b"a-b_c.1: \xe4\t d\r\n"
