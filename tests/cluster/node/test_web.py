@@ -24,6 +24,8 @@ def test_the_web_protocols_are_off_unless_enabled():
     assert load(web={"cors_origins": ["https://a.example"]}).web is None
     variables = {"ORBIT_NET_WEB_ENABLED": "true", "ORBIT_NET_WEB_CORS_ORIGINS": "https://a.example,http://b:1"}
     assert load(variables).web == WebSettings(cors_origins=("https://a.example", "http://b:1"))
+    paths = {"health_path": "", "openapi_path": "/api"}
+    assert load(web={"enabled": True, **paths}).web == WebSettings(**paths)
 
 
 def test_an_invalid_origin_is_reported_with_its_key():

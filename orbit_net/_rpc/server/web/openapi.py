@@ -74,11 +74,12 @@ def document(schema: Schema, methods: Sequence[Method], bindings: Iterable[Bindi
             writer.add_rest(binding)
     for method in unary:
         writer.add_connect(method)
-    version = _VERSION.search(" ".join(services))
+    title = ", ".join(name for name in services if not name.startswith("grpc.")) or "API"
+    version = _VERSION.search(title)
     return {
         "openapi": "3.1.0",
         GENERATOR[0]: GENERATOR[1],
-        "info": {"title": ", ".join(services) or "No services", "version": version[1] if version else "1"},
+        "info": {"title": title, "version": version[1] if version else "1"},
         "tags": [{"name": name, **writer.described(name)} for name in services],
         "paths": writer.paths,
         "components": {"schemas": writer.components()},
