@@ -24,6 +24,8 @@ MAX_RESULT: Final = 16_384
 """Maximum characters of a result that a receipt keeps."""
 _MAX_RECEIPT_TEXT: Final = 128 * 1_024
 """Maximum characters of one table of receipts, so that most of a record is left to the state."""
+_SMALL_RESULT: Final = 32
+"""Characters of a result that is kept as long as its receipt."""
 _EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -77,6 +79,10 @@ class Receipt(NamedTuple):
     failure: str | None = None
 
 
+def _receipt_text(name: str, receipt: Receipt) -> str:
+    return write_json({name: receipt})[1:-1]
+
+
 class Receipts:
     """An immutable table of receipts, oldest first. ``forgotten`` is the time of the newest one that was dropped."""
 
@@ -90,7 +96,7 @@ class Receipts:
     @classmethod
     def of(cls, receipts: Mapping[str, Receipt], forgotten: int) -> Receipts:
         """Return a table of stored receipts."""
-        entries = {name: (receipt, write_json({name: receipt})[1:-1]) for name, receipt in receipts.items()}
+        entries = {name: (receipt, _receipt_text(name, receipt)) for name, receipt in receipts.items()}
         return cls(entries, sum(len(text) for _, text in entries.values()), forgotten)
 
     def get(self, name: str) -> Receipt | None:
@@ -100,8 +106,16 @@ class Receipts:
 
     def added(self, name: str, receipt: Receipt, *, limit: int, expired: int) -> Receipts:
         """Return the table with a receipt, and without those up to the time ``expired`` or beyond ``limit``."""
-        entries, forgotten, text = dict(self._entries), self.forgotten, write_json({name: receipt})[1:-1]
+        entries, forgotten, text = dict(self._entries), self.forgotten, _receipt_text(name, receipt)
         size = self._size + len(text) - len(entries.pop(name, (None, ""))[1])
+        if size > _MAX_RECEIPT_TEXT:  # drop results first: a receipt without one still prevents a second run
+            for other, (old, old_text) in entries.items():
+                if len(old.result or "") > _SMALL_RESULT:
+                    short = old._replace(result=None)
+                    entries[other] = short, _receipt_text(other, short)
+                    size += len(entries[other][1]) - len(old_text)
+                    if size <= _MAX_RECEIPT_TEXT:
+                        break
         entries[name] = receipt, text
         while len(entries) > 1:
             oldest = next(iter(entries))

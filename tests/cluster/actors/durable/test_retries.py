@@ -140,3 +140,12 @@ def test_header_is_the_same_in_the_fast_and_the_general_codec(header):
     data = written_short(1, invocation, None, None, 0, 0, 0, "")
     assert data == bytes(MessageConverter.to_proto(Message(1, invocation)))
     assert read_short(data)[1] == MessageConverter.from_proto(MessageProto.parse(data)).content == invocation
+
+
+def test_large_results_are_dropped_before_their_keys():
+    document, result = Document(), json.dumps("x" * 10_000)
+    for number in range(50):
+        document = saved(document, Header(key=str(number)), result)
+    assert len(document.text(1)) < 129 * 1_024
+    assert "was applied" in earlier_outcome(document, Header(key="0"), "").description
+    assert earlier_outcome(document, Header(key="40"), "") == InvocationValue(result)
