@@ -42,5 +42,5 @@ DURABLE_BUGS = {
     "nested calls of a retried turn have new keys": Bug(
         TurnContext, "derived_header", "if not header.slot:", "if True:", seed=11
     ),
-    "a reminder is not indexed": Bug(Storage, "_write", "document.due)", "None)"),
+    "a reminder is not indexed": Bug(Storage, "_write", "data, due, snapshot", "data, None, snapshot"),
 }
