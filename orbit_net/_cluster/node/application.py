@@ -110,7 +110,8 @@ def _server_of(found: Any, web: WebSettings | None) -> Server:
     services, actors = _classify(found)
     if actors:
         raise ConfigurationError(
-            f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file"
+            f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file, "
+            "or set ORBIT_NET_NODE_NAME"
         )
     registry = HealthRegistry()
     for name in service_names(services):
