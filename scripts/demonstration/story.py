@@ -157,7 +157,6 @@ class Story:
             f"money on all accounts: {sum(balances.values()):,}, as at the beginning, after {customers.paid:,} "
             f"payments and {customers.refused:,} refusals; each balance is what its customer expects"
         )
-        await self._narrator.show_nodes()
 
     def _expect_answers(self) -> None:
         lost = self._customers.lost
