@@ -4,6 +4,7 @@ import argparse
 import ast
 import asyncio
 import inspect
+import logging
 import os
 import re
 import ssl
@@ -72,10 +73,10 @@ def test_asyncio_future_callbacks():
     asyncio.run(main())
 
 
-@relies_on("_run_once", "_ready")
+@relies_on("_run_once", "_ready", "_scheduled")
 def test_asyncio_single_iteration():
     """_base/aio/backend.py: a thread that has borrowed the loop of blocking calls runs it one iteration at a time."""
-    from orbit_net._base.aio.backend import has_callbacks, run_iteration
+    from orbit_net._base.aio.backend import has_callbacks, has_due_timer, run_iteration
 
     loop, called = asyncio.SelectorEventLoop(), []
     try:
@@ -84,8 +85,28 @@ def test_asyncio_single_iteration():
         assert (called, has_callbacks(loop)) == ([], True)
         run_iteration(loop)
         assert (called, has_callbacks(loop)) == ([1], False)
+        loop.call_later(1_000, int)
+        assert not has_due_timer(loop)
+        loop.call_later(0, int)
+        assert has_due_timer(loop)
     finally:
         loop.close()
+
+
+@relies_on("_daemonic")
+def test_thread_daemon_flag(monkeypatch):
+    """_rpc/sync/loop_lender.py: threads that are started on a borrowed loop are daemons."""
+    monkeypatch.setattr(threading.current_thread(), "_daemonic", True)
+    assert threading.Thread().daemon
+
+
+@relies_on("_is_owned")
+def test_log_handler_lock_owner():
+    """_base/log/filter.py: detects that the current thread is inside a handler."""
+    lock = logging.Handler().lock
+    assert not lock._is_owned()
+    with lock:
+        assert lock._is_owned()
 
 
 def test_asyncio_runner_frame():

@@ -326,6 +326,12 @@ def has_callbacks(loop: Any) -> bool:
     return bool(loop._ready)  # noqa: SLF001
 
 
+def has_due_timer(loop: Any) -> bool:
+    """Return whether the time of an asyncio selector loop's earliest timer has come."""
+    timers = loop._scheduled  # noqa: SLF001
+    return bool(timers) and timers[0].when() <= loop.time()
+
+
 class Block(Protocol):
     """A region of one task that other tasks can interrupt."""
 

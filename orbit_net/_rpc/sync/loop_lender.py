@@ -15,7 +15,15 @@ from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.aio.backend import any_loop_runs, asyncio_module, attach_asyncio, has_callbacks, run_iteration
+from orbit_net._base.aio.backend import (
+    any_loop_runs,
+    asyncio_module,
+    attach_asyncio,
+    has_callbacks,
+    has_due_timer,
+    run_iteration,
+)
+from orbit_net._base.fork import reset_in_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -44,6 +52,15 @@ class LoopLender:
         self._lent = self._wanted = self._polled = False
         self._turns = 0
         self._turn_ends = 0.0
+        self._interrupt_handlers: tuple[Any, Any] | None = None
+        """From the main thread's last turn, our SIGINT handler and the program's."""
+        reset_in_child(self, LoopLender._restore_interrupt_handler)
+
+    def _restore_interrupt_handler(self) -> None:
+        # If another thread forks during a turn, that turn never ends in the child.
+        handlers = self._interrupt_handlers
+        if handlers is not None and _signal.getsignal(_signal.SIGINT) is handlers[0]:
+            _signal.signal(_signal.SIGINT, handlers[1])
 
     # --- the owner's thread ---
 
@@ -117,6 +134,7 @@ class LoopLender:
             frames.append(frame)
             self._loop.call_soon_threadsafe(int)  # ends the selector's wait
 
+        self._interrupt_handlers = defer, handler
         try:
             _signal.signal(_signal.SIGINT, defer)
         except ValueError:  # a subinterpreter, which runs no signal handlers
@@ -130,15 +148,20 @@ class LoopLender:
 
     def _take_turn(self, start: Callable[[], object], is_done: Callable[[], bool], interrupts: Sized = ()) -> bool:
         loop, hooks = self._loop, sys.get_asyncgen_hooks()
+        thread: Any = threading.current_thread()
+        ident, daemon = threading.get_ident(), thread.daemon
         if not (self._lent and self._free.acquire(blocking=False)):
             return False
         try:
-            self.borrower = threading.get_ident()
+            self.borrower = ident
+            # New threads inherit this flag. anyio's workers end only with the loop, so they would block program exit.
+            thread._daemonic = True  # noqa: SLF001 - the public setter rejects a running thread
             self._turn_ends = monotonic() + _TURN
             sys.set_asyncgen_hooks(*self._hooks)
             attach_asyncio(loop, None)
             # Read what has arrived meanwhile, so that the call does not start on a connection that the peer has closed.
-            if self._poll(0):
+            # Run due timers too: a series of operations that never wait would otherwise starve them.
+            if self._poll(0) or has_due_timer(loop):
                 self._polled = False
                 loop.call_soon(int)
                 run_iteration(loop)
@@ -148,6 +171,7 @@ class LoopLender:
         finally:
             attach_asyncio(None, None)
             sys.set_asyncgen_hooks(*hooks)
+            thread._daemonic = daemon  # noqa: SLF001
             if self._is_needed() or has_callbacks(loop):
                 self.recall()
             self._turns += 1

@@ -21,7 +21,7 @@ from orbit_net._base.fork import call_in_child, fork_safe_lock
 from orbit_net._base.log.filter import avoid_locked_handlers
 from orbit_net._rpc.sync.loop_lender import LoopLender
 from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
-from orbit_net._rpc.sync.threads import Threads
+from orbit_net._rpc.sync.threads import Threads, is_anything_patched
 from orbit_net._rpc.sync.workers import Workers
 from orbit_net.errors import ConfigurationError
 
@@ -112,7 +112,7 @@ class LoopThread:
         """Start an operation and wait for its end, as :meth:`run` does."""
         try:
             self._operations[operation] = False
-            lender = self._lender if self._gone is None and self.threads.native else None
+            lender = self._lender if self._gone is None and not is_anything_patched() else None
             if lender is None or not lender.borrow(partial(self._start, operation), operation.is_done):
                 self.begin(operation)
             operation.wait()

@@ -40,6 +40,12 @@ def _is_patched() -> bool:
     )
 
 
+def is_anything_patched() -> bool:
+    """Return whether gevent or eventlet has patched any module. Their selectors and sockets belong to one thread."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool((gevent and gevent.is_anything_patched()) or (eventlet and eventlet.already_patched))
+
+
 class Threads:
     """The kind of threads and locks that the process had when this was created. An event loop keeps to one kind."""
 

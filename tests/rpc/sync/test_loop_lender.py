@@ -1,6 +1,7 @@
 """A blocking caller that is alone runs the event loop itself; everything else behaves as if it did not."""
 
 import asyncio
+import logging
 import sys
 import threading
 
@@ -90,6 +91,44 @@ def test_timers_run_when_no_caller_returns(thread, monkeypatch):
     assert is_borrowed(thread)
     thread.run(set_timer)
     assert fired.wait(HANG / 2)
+
+
+def test_timers_run_between_operations_that_never_wait(thread):
+    fired = threading.Event()
+
+    async def set_timer():
+        asyncio.get_running_loop().call_later(0.01, fired.set)
+
+    async def has_fired():
+        return fired.is_set()
+
+    assert is_borrowed(thread)
+    thread.run(set_timer)
+    assert any(thread.run(has_fired) or fired.wait(0.001) for _ in range(1_000))
+
+
+def test_a_log_handler_that_borrows_is_not_entered_again(thread):
+    logger, results, done = logging.getLogger("orbit_net.client"), [], threading.Event()
+
+    async def ship(text):
+        if text == "outer":
+            logger.error("inner")
+        return text
+
+    class Shipper(logging.Handler):
+        def emit(self, record):
+            results.append(thread.run(ship, record.msg))
+            if len(results) == 2:
+                done.set()
+
+    assert is_borrowed(thread)
+    logger.addHandler(handler := Shipper())
+    try:
+        logger.error("outer")
+        assert results[0] == "outer"
+        assert done.wait(HANG / 2)
+    finally:
+        logger.removeHandler(handler)
 
 
 def test_a_pinned_resource_keeps_the_loop_in_its_thread(thread):
@@ -216,3 +255,58 @@ def test_other_signal_handlers_keep_the_main_thread_out_and_a_fork_starts_anew()
     other.join()
 """
     assert output_of(PROGRAM + program) == ["True", "0", "False", "True"]
+
+
+@pytest.mark.slow
+def test_child_forked_by_another_thread_during_a_turn_has_the_programs_ctrl_c_handler():
+    program = """
+    def fork():
+        if (child := os.fork()) == 0:
+            os._exit(signal.getsignal(signal.SIGINT) is not signal.default_int_handler)
+        print(os.waitpid(child, 0)[1])
+    def decode(self, data, kind):
+        Codec.ran_in = threading.get_ident()
+        if threading.current_thread() is threading.main_thread():
+            other = threading.Thread(target=fork)
+            other.start()
+            other.join()
+        return data
+    Codec.decode = decode
+    print(borrowed())
+"""
+    assert output_of(PROGRAM + program) == ["True", "0", "True"]
+
+
+@pytest.mark.slow
+@pytest.mark.once
+@pytest.mark.parametrize("first_call", [False, True])
+def test_loop_is_not_lent_when_gevent_has_patched_all_but_threads(first_call):
+    patch = "from gevent import monkey; monkey.patch_all(thread=False, ssl=False, subprocess=False, os=False)"
+    program = f"{PROGRAM}    {patch}\n" if first_call else patch + PROGRAM.replace("borrowed())", "borrowed(100))")
+    assert output_of(program + "    print(borrowed(100))", warnings="ignore") == [str(first_call), "False"]
+
+
+@pytest.mark.slow
+def test_program_exits_while_a_daemon_thread_borrows_and_hooks_make_calls():
+    program = """
+import anyio.to_thread, atexit, contextlib, threading
+from orbit_net._rpc.sync.loop_thread import loop_thread
+
+async def work():
+    if threading.current_thread() is threading.main_thread():
+        await anyio.to_thread.run_sync(int)  # starts a worker thread, which must not keep the program alive
+    return threading.get_ident()
+
+def borrow():
+    print(any(loop_thread().run(work) == threading.get_ident() for _ in range(10_000)))
+
+def forever():
+    with contextlib.suppress(Exception):
+        while True:
+            loop_thread().run(anyio.sleep, 0.001)
+
+borrow()
+atexit.register(lambda: print(loop_thread().run(anyio.sleep, 0.001)))
+threading.Thread(target=forever, daemon=True).start()
+"""
+    assert output_of(program) == ["True", "None"]
