@@ -477,11 +477,10 @@ class DurableActivation(InterleavingActivation):
     def _join(self, context: TurnContext, document: Document | None, result: InvocationValue) -> InvocationValue:
         """Keep a participant's changes under its lock, and hand its write to the caller."""
         transaction, storage = cast("Transaction", context.transaction), self._storage
-        if not self.schema.stateful:
-            _run_all(context.effects)
-            return transaction.response(result.value)
         lock = self._lock
         if lock is None:
+            if not (self.schema.stateful or context.effects):
+                return transaction.response(result.value)  # nothing depends on the outcome
             lock = self._lock = Lock(transaction.header.transaction, self.host.new_id(), storage.snapshot.document)
         if document is not None:
             lock.document, lock.written = document, True

@@ -143,6 +143,8 @@ class Document(NamedTuple):
     """By the callers' idempotency keys."""
     slots: Receipts = Receipts()
     """By the retry slots of the callers' runtimes."""
+    retries: Receipts = Receipts()
+    """By slot, the last call that was saved in a repeated attempt. Its first attempt may still be on its way."""
 
     @property
     def due(self) -> int | None:
@@ -155,7 +157,8 @@ class Document(NamedTuple):
         if self.reminders:
             reminders = f',"reminders":{write_json({name: one._asdict() for name, one in self.reminders.items()})}'
         head = f'{{"format":{FORMAT},"schema":{schema_version},"state":{self.state or "null"}'
-        return f"{head}{reminders}{self.keys.field('keys')}{self.slots.field('slots')}}}"
+        receipts = f"{self.keys.field('keys')}{self.slots.field('slots')}{self.retries.field('retries')}"
+        return f"{head}{reminders}{receipts}}}"
 
 
 class Snapshot(NamedTuple):
@@ -181,14 +184,14 @@ def read_document(data: bytes, schema: Schema) -> Document:
             name: within("reminders", _read_reminder, [fields[field] for field in Reminder._fields])
             for name, fields in stored.get("reminders", _EMPTY).items()
         }
-        keys, slots = (
+        keys, slots, retries = (
             Receipts.of(within(name, _read_receipts, stored[name]["receipts"]), int(stored[name]["forgotten"]))
             if name in stored
             else Receipts()
-            for name in ("keys", "slots")
+            for name in ("keys", "slots", "retries")
         )
     except Mismatch:
         raise
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise Mismatch("it is not a JSON document of an actor") from error
-    return Document(None if state is None else schema.upgraded(state, version), reminders, keys, slots)
+    return Document(None if state is None else schema.upgraded(state, version), reminders, keys, slots, retries)

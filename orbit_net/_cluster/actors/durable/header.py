@@ -5,6 +5,9 @@ time, with a growing sequence number, so an actor keeps one receipt per concurre
 
 A slot's receipt has the time of the call on the caller's clock, and the actor keeps the latest such time that it has
 dropped. A repeated call with a later time therefore has not been applied, however wrong any clock is.
+
+A first attempt cannot be judged by that time, which would reject callers with slow clocks. It can have been applied
+only through its own retry, so the rare calls that were saved in a retry are also noted in a table, for a day.
 """
 
 from __future__ import annotations
@@ -93,12 +96,22 @@ def earlier_outcome(document: Document, header: Header, fingerprint: str) -> Inv
     if receipt is None:
         if header.repeated and header.sent <= document.slots.forgotten:
             return refusal("an earlier attempt may have been applied, and its receipt was dropped", SAVE_IN_DOUBT)
+        if _may_be_overtaken(document, header):
+            return refusal("a later attempt may have been applied, and its receipt was dropped", SAVE_IN_DOUBT)
         return None
     if receipt.failure is not None:
         return refusal(receipt.failure, SETTLED)
     if receipt.result is None:
         return refusal("an earlier attempt was applied, but its result was too large to keep", SAVE_IN_DOUBT)
     return InvocationValue(receipt.result)
+
+
+def _may_be_overtaken(document: Document, header: Header) -> bool:
+    """Return whether a retry of this call may have been saved, although its slot has no receipt of it."""
+    retry = document.retries.get(header.slot)
+    if retry is not None:
+        return int(retry.request) >= header.sequence
+    return 0 < header.sent <= min(document.retries.forgotten, document.slots.forgotten)
 
 
 def with_success(
@@ -111,17 +124,26 @@ def with_success(
     if not (changed or header.repeated or (header.key and not header.derived)):
         return None
     kept = result if len(result) <= MAX_RESULT else None
-    state, reminders, keys, slots = document
+    state, reminders, keys, slots, retries = document
     if header.key:
         keys = keys.added(header.key, Receipt(now, fingerprint, kept), limit=_KEYS, expired=now - _KEY_RETENTION)
     if header.slot:
         slots = _with_slot(slots, header, kept, None, now)
-    return Document(state, reminders, keys, slots)
+        if header.repeated:
+            retries = _with_retry(retries, header, now)
+    return Document(state, reminders, keys, slots, retries)
 
 
 def with_failure(document: Document, header: Header, reason: str, now: int) -> Document:
     """Return the document that makes the failure of a repeated call final for all its attempts."""
-    return document._replace(slots=_with_slot(document.slots, header, None, reason, now))
+    slots = _with_slot(document.slots, header, None, reason, now)
+    return document._replace(slots=slots, retries=_with_retry(document.retries, header, now))
+
+
+def _with_retry(retries: Receipts, header: Header, now: int) -> Receipts:
+    # Never a future time: once dropped, it would reject the first attempts of all callers with correct clocks.
+    receipt = Receipt(min(header.sent, now), header.sequence, None)
+    return retries.added(header.slot, receipt, limit=_SLOTS, expired=now - _KEY_RETENTION)
 
 
 def _with_slot(slots: Receipts, header: Header, result: str | None, failure: str | None, now: int) -> Receipts:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.durable.document import Snapshot, id_of, read_document
-from orbit_net._cluster.actors.durable.transaction import UNKNOWN, Entry
+from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.durable.values import Mismatch
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
@@ -117,6 +117,8 @@ class Storage:
 
     def entry(self, snapshot: Snapshot, document: Document | None, lock: str = "", turns: int = 0) -> Entry:
         """Return this actor's part of another's transaction."""
+        if not self._schema.stateful:
+            return Entry(self.actor, NO_RECORD, 0, None, None, None, lock, turns)
         actor, version, fence, data, due, previous_due = self._write(snapshot, document)
         return Entry(actor, version, fence, None if data is None else data.decode(), due, previous_due, lock, turns)
 
@@ -135,9 +137,13 @@ class Storage:
             writes = [self._write(self.snapshot, document)]
             size = len(writes[0].data or b"")
         else:
-            writes = [entry.write() for actor, entry in transaction.entries.items() if actor != self.actor]
+            entries = transaction.entries.values()
+            writes = [entry.write() for entry in entries if entry.actor != self.actor and entry.version != NO_RECORD]
             if self._schema.stateful:
                 writes.append(self._write(self.snapshot, document))
+            if not writes:
+                transaction.committed({})
+                return None
             size = sum(len(write.data or b"") for write in writes)
         if len(writes) > MAX_WRITES:
             return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
@@ -158,7 +164,7 @@ class Storage:
         try:
             versions = await self._host.store.commit(writes)
             if transaction is not None:
-                transaction.outcomes = {write.actor: one for write, one in zip(writes, versions, strict=True)}
+                transaction.committed({write.actor: one for write, one in zip(writes, versions, strict=True)})
             version, outcome = versions[len(writes) - 1], "saved"
         except (Conflict, Fenced) as error:
             outcome = "fenced" if isinstance(error, Fenced) else "conflict"

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 NOT_COMMITTED: Final = -2
 UNKNOWN: Final = -1
 """Outcomes for a participant. Any other is the version of its record after the commit, or 0 if it has none."""
+NO_RECORD: Final = -1
+"""The version in the entry of an actor without state, which takes part only to be sent the outcome."""
 
 
 class Entry(NamedTuple):
@@ -72,6 +74,10 @@ class Transaction:
         """Prevent the commit. A conflict takes precedence, since other errors may be its consequences."""
         if self.failure is None or (retry and self.failure.platform != CONFLICT):
             self.failure = refusal(reason, CONFLICT if retry else ABORTED)
+
+    def committed(self, versions: dict[str, int]) -> None:
+        """Record the commit, with the new versions of the actors that have a record."""
+        self.outcomes = dict.fromkeys(self.entries, 0) | versions
 
     def aged(self, header: Header, seconds: float) -> Header:
         """Return the root's ``header`` for the attempt after this one, which took ``seconds``."""

@@ -6,7 +6,7 @@ from decimal import Decimal
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable.document import Document
+from orbit_net._cluster.actors.durable.document import Document, read_document
 from orbit_net._cluster.actors.durable.header import Header, earlier_outcome, with_failure, with_success
 from orbit_net._cluster.actors.fast_codec import read_short, written_short
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
@@ -126,6 +126,31 @@ def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
     assert earlier_outcome(document, Header("new", 1, NOW), "") is None
     large = saved(Document(), Header("a", 1, NOW), "1" * 20_000)
     assert "too large" in earlier_outcome(large, Header("a", 1, NOW, repeated=True), "").description
+
+
+@pytest.mark.parametrize("later_call", [False, True])
+@pytest.mark.parametrize(("others", "now"), [(256, NOW), (1, NOW + 120_000)])
+def test_delayed_first_attempt_does_not_apply_after_its_retrys_receipt_was_dropped(others, now, later_call):
+    first = Header("a", 1, NOW)
+    document = saved(Document(), first._replace(repeated=True))
+    if later_call:
+        document = saved(document, Header("a", 2, NOW))
+    for number in range(others):
+        document = with_success(document, Header(str(number), 1, now), "", "1", now, changed=True)
+    document = read_document(document.text(1).encode(), None)
+    assert document.slots.get("a") is None
+    assert earlier_outcome(document, first, "").platform == SAVE_IN_DOUBT
+    assert earlier_outcome(document, Header("a", 3, NOW), "") is None
+    assert earlier_outcome(document, Header("slow clock", 1, 1), "") is None
+
+
+def test_delayed_first_attempt_does_not_apply_after_many_other_retries():
+    document = with_failure(Document(), Header("a", 1, NOW, repeated=True), "no", NOW)
+    document = saved(document, Header("fast clock", 1, 2 * NOW, repeated=True))
+    for number in range(256):
+        document = saved(document, Header(str(number), 1, NOW, repeated=True))
+    assert earlier_outcome(document, Header("a", 1, NOW), "").platform == SAVE_IN_DOUBT
+    assert earlier_outcome(document, Header("new", 1, NOW + 1), "") is None
 
 
 def test_clock_step_of_the_actor_cannot_make_a_retry_apply_twice():

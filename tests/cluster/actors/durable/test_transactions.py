@@ -190,3 +190,40 @@ async def test_authorize_is_not_asked_about_the_runtimes_methods_if_a_node_calls
         assert [await both.client.invoke(call) for call in (remind, release)] == ["false", "null"]
         with pytest.raises(InvocationFailed, match="denied"):
             await both.client.actor(Wallet, "ann").balance()
+
+
+class Bell(Actor):
+    rings = 0
+
+    async def arm(self) -> None:
+        self.set_timer("ring", self._ring, after=1)
+
+    async def _ring(self) -> None:
+        self.rings += 1
+
+    async def count(self) -> int:
+        return self.rings
+
+
+class Ringer(Actor):
+    @transactional
+    async def ring(self, pay: bool, fail: bool) -> None:
+        await self.actor(Bell).arm()
+        await self.actor(Bell).count()
+        if pay:
+            await self.actor(Wallet, "ann").deposit(ONE)
+        if fail:
+            raise InvocationFailed("changed my mind")
+
+
+@pytest.mark.parametrize("pay", [False, True])
+async def test_participant_without_state_starts_its_timer_only_on_commit(actor_cluster, store, pay):
+    cluster = await actor_cluster(Wallet, Bell, Ringer, store=store)
+    with pytest.raises(InvocationFailed):
+        await cluster.actor(Ringer).ring(pay, fail=True)
+    await anyio.sleep(1.5)
+    assert await cluster.actor(Bell).count() == 0
+    await cluster.actor(Ringer).ring(pay, fail=False)
+    await anyio.sleep(1.5)
+    assert await cluster.actor(Bell).count() == 1
+    assert [[write.actor for write in writes] for writes in store.commits] == [["Wallet/ann"]] * pay
