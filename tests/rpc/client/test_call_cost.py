@@ -6,6 +6,7 @@ import pytest
 from grpclib.const import Cardinality
 
 from orbit_net.client import Channel
+from orbit_net.net import SocketStream
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
@@ -120,6 +121,34 @@ async def test_a_batch_of_calls_leaves_in_parts(calls, parts):
             for stream in streams:
                 async with stream:
                     assert await stream.recv_message() == b"4"
+
+
+async def test_a_socket_that_fills_within_a_batch_leaves_the_rest_to_the_writer(monkeypatch):
+    send, room = SocketStream._send_some, [7]
+
+    def send_until_full(self, pieces):
+        if not room:
+            raise BlockingIOError
+        return send(self, [pieces[0][: room.pop()]])
+
+    async with Server([Echo()], codec=RawCodec()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel:
+            await EchoStub(channel).unary(b"x")
+            streams = [channel.request("/test.Echo/Sum", Cardinality.STREAM_UNARY, bytes, bytes) for _ in range(8)]
+            for stream in streams:
+                await stream.send_request()
+            writer = channel.subchannel.connection.writer
+            await until(lambda: writer.idle)
+            before = writer.writes
+            with monkeypatch.context() as patch:
+                patch.setattr(SocketStream, "_send_some", send_until_full)
+                for number, stream in enumerate(streams):
+                    await stream.send_message(b"%d" % number, end=True)
+            assert (writer.writes - before, room) == (1, [])
+            for number, stream in enumerate(streams):
+                async with stream:
+                    assert await stream.recv_message() == b"%d" % number
 
 
 async def test_an_interceptor_that_waits_holds_nothing_back():
