@@ -12,7 +12,7 @@ import signal
 import sys
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
 
+@cache
 def asyncio_module() -> Any:
     """Import and return :mod:`asyncio`. A program that runs on trio does not pay for the import."""
     import asyncio  # noqa: PLC0415

@@ -149,7 +149,7 @@ class LoopLender:
     def _take_turn(self, start: Callable[[], object], is_done: Callable[[], bool], interrupts: Sized = ()) -> bool:
         loop, hooks = self._loop, sys.get_asyncgen_hooks()
         thread: Any = threading.current_thread()
-        ident, daemon = threading.get_ident(), thread.daemon
+        ident, daemon = threading.get_ident(), thread._daemonic  # noqa: SLF001
         if not (self._lent and self._free.acquire(blocking=False)):
             return False
         try:
