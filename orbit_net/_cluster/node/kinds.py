@@ -73,15 +73,14 @@ class ValueKind(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """A string, non-empty unless ``empty``. ``check`` may reject it by raising :class:`ConfigurationError`."""
+    """A non-empty string. ``check`` may reject it by raising :class:`ConfigurationError`."""
 
     allowed: str = "text that is not empty"
     check: Callable[[str], object] | None = None
-    empty: bool = False
 
     def read(self, value: Any) -> str:
         """Return the text."""
-        if not isinstance(value, str) or not (value or self.empty):
+        if not isinstance(value, str) or not value:
             raise WrongValue(value, self.allowed)
         if self.check is not None:
             try:
@@ -102,6 +101,19 @@ class Secret(Text):
     def parse(self, text: str) -> str:
         """Return the text without the CR that an env file from Windows leaves."""
         return text.rstrip("\r")
+
+
+@dataclass(frozen=True, slots=True)
+class UrlPath(Text):
+    """The path of a URL, or an empty string."""
+
+    allowed: str = 'a path that starts with a slash, or "" for none'
+
+    def read(self, value: Any) -> str:
+        """Return the path."""
+        if not isinstance(value, str) or value[:1] not in ("", "/"):
+            raise WrongValue(value, self.allowed)
+        return value
 
 
 def is_secret(kind: ValueKind) -> bool:

@@ -19,6 +19,7 @@ from orbit_net._cluster.node.kinds import (
     Span,
     Table,
     Text,
+    UrlPath,
     ValueKind,
     WholeSeconds,
     WrongValue,
@@ -40,7 +41,6 @@ MEMORY: Final = ":memory:"
 """The ``node.data`` value that keeps all state in memory, so that it is lost when the node stops."""
 
 _NAME: Final = "text without parentheses"
-_URL_PATH: Final = Text('a path, or "" for none', empty=True)
 
 
 def key(kind: ValueKind, about: str, default: Any = MISSING, factory: Any = MISSING) -> Any:
@@ -214,11 +214,11 @@ class WebSection(_Section):
     enabled: bool = key(Flag(), "serve the application's services to browsers and curl too", default=False)
     cors_origins: tuple[str, ...] = key(Listing(Text()), "the origins whose pages may call the node, or `*`", ())
     cors_credentials: bool = key(Flag(), "let those pages send cookies and client certificates", default=False)
-    health_path: str = key(_URL_PATH, "the path of the `GET` health endpoint", "/healthz")
+    health_path: str = key(UrlPath(), "the path of the `GET` health endpoint", "/healthz")
     internal_services: tuple[str, ...] = key(
         Listing(Text()), "the node's own services to serve over the web, such as `etcdserverpb.KV`", ()
     )
-    openapi_path: str = key(_URL_PATH, "the path at which to serve the OpenAPI document, such as `/openapi.json`", "")
+    openapi_path: str = key(UrlPath(), "the path at which to serve the OpenAPI document, such as `/openapi.json`", "")
 
     def web_settings(self) -> WebSettings | None:
         """Return the server's web settings, or None unless they are enabled."""

@@ -19,6 +19,7 @@ from orbit_net._cluster.node.kinds import (
     SpanRange,
     Table,
     Text,
+    UrlPath,
     WholeSeconds,
 )
 from orbit_net._cluster.node.sources import read_settings
@@ -40,6 +41,7 @@ WRONG = {
     SpanRange: ("1", "[2, 1]"),
     Table: ("5", "{ a = '' }"),
     Text: ("5", "''"),
+    UrlPath: ("5", "'healthz'"),
     WholeSeconds: ("[1]", "'2500ms'"),
 }
 """For each kind a value of a wrong type, and one of the right type that is not allowed, as TOML has them."""
