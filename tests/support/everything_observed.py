@@ -6,6 +6,8 @@ from dataclasses import replace
 import anyio
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.actors.durable.harness import ActorCluster
+from orbit_net.actors import Actor
 from orbit_net.client import (
     BackoffPolicy,
     BreakerPolicy,
@@ -28,6 +30,7 @@ from support.fleet import fleet
 from support.raftmembers import CONFIG
 from support.raftmembers import running as raft
 from support.txnet import account, bank, transfer
+from support.wallets import Purse
 
 __all__ = ["go_on"]
 
@@ -133,6 +136,24 @@ async def _actors():
             await anyio.sleep(_PAUSE)
 
 
+class Alarm(Actor[Purse]):
+    """Saves its state, and is reminded at once."""
+
+    async def arm(self) -> None:
+        """Set a reminder."""
+        self.set_reminder("ring", self._ring, after=0)
+
+    async def _ring(self) -> None:
+        self.state.balance += 1
+
+
+async def _durable_actors():
+    async with ActorCluster([Alarm]) as node:
+        while True:
+            await node.actor(Alarm, "a").arm()
+            await anyio.sleep(_PAUSE)
+
+
 async def _nodes():
     """A node is late, and goes again."""
     while True:
@@ -171,5 +192,15 @@ async def _raft():
 async def go_on():
     """Do all of it until it is cancelled."""
     async with anyio.create_task_group() as tasks:
-        for part in (_calls, _connections, _strangers, _balancing, _actors, _nodes, _transactions, _raft):
+        for part in (
+            _calls,
+            _connections,
+            _strangers,
+            _balancing,
+            _actors,
+            _durable_actors,
+            _nodes,
+            _transactions,
+            _raft,
+        ):
             tasks.start_soon(part)
