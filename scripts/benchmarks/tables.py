@@ -81,6 +81,8 @@ class Table:
     peers: Sequence[Peer]
     subjects: Sequence[str]
     references: Sequence[str]
+    goals: Sequence[int] = ()
+    """Rates beyond this machine, for which the report computes the cores that they would take."""
 
 
 CALLS = Table(
@@ -178,6 +180,7 @@ KILOBYTES = Table(
     title="CPU time per call, 1 kB payload, raw bytes",
     sides=("client", "server"),
     workloads=(KILOBYTE,),
+    goals=(80_000,),
     peers=(ORBIT_ASYNCIO, ORBIT_TRIO, PYPY_ASYNCIO, GRPCIO),
     subjects=(ORBIT_ASYNCIO.name, ORBIT_TRIO.name, PYPY_ASYNCIO.name),
     references=(GRPCIO.name,),
@@ -200,6 +203,7 @@ POOL = Table(
     workloads=(POOLED,),
     peers=(ORBIT_ASYNCIO, *POOL_OF_ONE, *POOL_OF_TEN),
     subjects=tuple(peer.name for peer in POOL_OF_ONE + POOL_OF_TEN),
+    goals=(100_000, 500_000),
     references=(ORBIT_ASYNCIO.name,),
 )
 

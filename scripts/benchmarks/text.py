@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import ceil
 
 from .report import Report
 
@@ -31,6 +32,8 @@ def markdown(report: Report) -> str:
     blocks = [f"# {report.table.title}", piped(*_cells(report))]
     if report.ratios():
         blocks += ["Ratios of CPU time and of rate; below 1 is less CPU than the peer.", piped(*_ratios(report))]
+    if report.table.goals:
+        blocks += ["Calls a second on one core, and computed from that, the cores for a rate.", piped(*_goals(report))]
     blocks.append(_conditions(report))
     return "\n\n".join(blocks) + "\n"
 
@@ -71,6 +74,18 @@ def _ratios(report: Report) -> tuple[Sequence[str], Rows]:
         for ratio in report.ratios()
     ]
     return header, _once(rows)
+
+
+def _goals(report: Report) -> tuple[Sequence[str], Rows]:
+    sides, goals = report.table.sides, report.table.goals
+    header = ["peer", *(f"{side} core" for side in sides), *(f"{goal:,}/s: {' + '.join(sides)}" for goal in goals)]
+    rows = [
+        [cell.peer]
+        + [f"{1e6 / cell.cpu_us[side]:,.0f}" for side in sides]
+        + [" + ".join(str(ceil(goal * cell.cpu_us[side] / 1e6)) for side in sides) for goal in goals]
+        for cell in report.cells()
+    ]
+    return header, rows
 
 
 def _conditions(report: Report) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
@@ -87,6 +88,12 @@ def test_markdown_tables_are_rectangular() -> None:
     assert [len(table.splitlines()) for table in tables] == [2 + CELLS, 2 + CELLS]
     for table in tables:
         assert len({line.count("|") for line in table.splitlines()}) == 1
+
+
+def test_cores_for_a_goal_follow_from_the_cpu_time() -> None:
+    """20 and 25 µs a call are 50,000 and 40,000 calls a second on a core."""
+    report = replace(_report(), table=replace(CALLS, goals=(100_000,)))
+    assert "| orbit_net/asyncio | 50,000 | 40,000 | 2 + 3 |" in markdown(report)
 
 
 def test_terminal_columns_are_aligned() -> None:
