@@ -125,7 +125,7 @@ def test_curl_prints_what_the_page_shows(folder):
                 arguments, cwd=folder, capture_output=True, text=True, timeout=HANG, check=True
             ).stdout
 
-        first, second = re.findall(r"^\$ (curl .*)\n(.*)", PAGE, re.MULTILINE)
+        first, second = re.findall(r"^\$ (curl .*/greeter\.Greeter/.*)\n(.*)", PAGE, re.MULTILINE)
         for version in ("--http1.1", "--http2-prior-knowledge"):
             for command, shown in (first, second):
                 assert curl(command, version) == shown
