@@ -70,13 +70,13 @@ test: .venv/installed ## run the quick tests
 
 test-all: test-ci ## run everything that make test leaves out
 	$(MAKE) -o dist/wheel mutants invocations wallets connect-conformance web-clients freethreaded
-	$(MAKE) -o dist/wheel interpreters TIER=slow
+	$(MAKE) -o dist/wheel interpreters floods TIER=slow FLOODS=trio
 	$(BIN)/pytest -q $(SPREAD) --tier=slow -m 'not stress' -k '$(NOT_IN_CI)' tests/cluster
 
 # Two targets run at a time, because each leaves a core idle now and then. Nothing may be installed meanwhile.
 test-ci: .venv/installed .venv-full/frameworks .venv-full/integrations .venv-sdks/installed node-tools go-programs ## run the part of test-all that CI has time for
 	$(MAKE) -j2 $(SYNC) -o dist/wheel conformance sim-tx
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors pure-check demos TIER=quick CASES='not ($(NOT_IN_CI))'
+	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow floods interop grpcio interpreters sim-raft sim-actors pure-check demos TIER=quick CASES='not ($(NOT_IN_CI))' FLOODS='not trio'
 	$(MAKE) -o dist/wheel costs
 
 slow: .venv/installed .venv-full/frameworks .venv-full/integrations node-tools go-programs ## run the slow tier, without interop and stress tests
@@ -104,7 +104,7 @@ stalls: .venv-full/installed ## repeat each async test with clocks that jump by 
 stress: floods costs ## run the flood, overload and cost tests
 
 floods: .venv-full/installed
-	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec $(addprefix --ignore=,$(MUTANTS)) -m stress
+	$(BIN)/pytest -q -n 2 --dist worksteal --ignore=tests/interop --ignore=tests/system/chaos --ignore=tests/rpc/codec $(addprefix --ignore=,$(MUTANTS)) -m stress -k '$(FLOODS)'
 
 mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
 	$(BIN)/pytest -q -n 2 --dist worksteal $(MUTANTS) -m stress

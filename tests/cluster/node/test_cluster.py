@@ -51,6 +51,7 @@ async def cluster(names, site, tmp_path):
         yield nodes, peers
 
 
+@pytest.mark.slow
 async def test_a_secured_cluster(site, tmp_path):
     """Each part knows the other nodes by their certificates; strangers get in nowhere."""
     with anyio.fail_after(HANG):

@@ -187,6 +187,7 @@ def test_invoke_names_what_it_waits_for(operated, capsys, monkeypatch):
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
+@pytest.mark.slow
 def test_invoke_and_status_print_in_any_encoding(encoding, operated, monkeypatch):
     monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
     as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")

@@ -209,6 +209,7 @@ async def test_node_refuses_an_account_of_another_home(tmp_path):
 # --- moving ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_removal_moves_states_and_history_and_raft_refuses_it_before(tmp_path):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("abc")

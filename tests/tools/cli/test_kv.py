@@ -133,6 +133,7 @@ def test_any_member_will_do(cluster, orbit_net, tmp_path):
     assert saved.stat().st_size % 512 == 32
 
 
+@pytest.mark.slow
 def test_members_come_and_go(orbit_net):
     """A node that runs is added by its address, and taken out by its name."""
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members(2, newcomers=1)) as servers:
