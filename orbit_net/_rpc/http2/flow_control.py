@@ -72,7 +72,7 @@ class FlowControl:
         """Note that a task waits for a stream's next message, and extend the windows if it does not fit them."""
         stream.wanted = True
         self._nobody_waits = False
-        relieved = self.window.available < self.dry and self.relieve()
+        relieved = self.relieve()
         return self.lend(stream) or relieved
 
     def relieve(self) -> bool:

@@ -331,10 +331,8 @@ class Stream:
         """Release the stream after its call has ended, resetting it if it is open, and wake its waiters. Idempotent."""
         if not self.released:
             self.released = True
-            if self._waiter is not None:
-                self._waiter.set()
-            if self._room is not None or self.connection.writer.send_waiters:
-                self._wake_senders()
+            self.wake()
+            self._wake_senders()
             if self.watcher is not None:
                 self.watcher.released(self)
             self.connection.release(self)

@@ -45,12 +45,15 @@ class Member:
         with self.scope:
             await self.channel.run()
 
-    def load(self) -> ConnectionLoad:
-        """Return a snapshot of the connection's load and age."""
+    def capacity(self) -> int:
+        """Return the connection's limit on concurrent streams."""
         capacity = self.channel.transport.capacity
         # Without an assumed limit, each of the first calls would open its own connection.
-        capacity = _UNKNOWN_CAPACITY if capacity is None else capacity
-        return ConnectionLoad(self.active, capacity, self.created, self.tally.last_used)
+        return _UNKNOWN_CAPACITY if capacity is None else capacity
+
+    def load(self) -> ConnectionLoad:
+        """Return a snapshot of the connection's load and age."""
+        return ConnectionLoad(self.active, self.capacity(), self.created, self.tally.last_used)
 
     def close(self) -> None:
         """Close the connection."""
@@ -112,8 +115,7 @@ class Endpoint:
         # Fast path, with the same result as the plan: the oldest has not expired, and one has a free stream.
         if members and observed.connections is None and self.context.clock() - members[0].created < MAX_AGE:
             for member in members:
-                capacity = member.channel.transport.capacity
-                if member.active < (_UNKNOWN_CAPACITY if capacity is None else capacity):
+                if member.active < member.capacity():
                     return member
         decided = self._plan(call=True)
         assert decided is not None

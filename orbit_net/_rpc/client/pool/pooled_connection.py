@@ -81,7 +81,7 @@ class _PooledCall:
         if endpoint.breaker is not None and self._ticket is not None:
             if left:
                 endpoint.breaker.abandoned(self._ticket)
-            elif not ok and status in _UNANSWERED:
+            elif status in _UNANSWERED:
                 endpoint.failed(self._ticket, now)
             else:
                 endpoint.breaker.succeeded(self._ticket)
