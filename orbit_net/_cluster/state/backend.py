@@ -30,7 +30,7 @@ class Backend(Protocol):
     """A database that executes batches. Every call ends within its timeout; failures are :class:`StorageError`."""
 
     name: str
-    """What messages call the store. It holds no secret."""
+    """The store's name in errors and logs. It contains no secret."""
     writers: int
     """The number of batches of commits that may be in flight."""
 

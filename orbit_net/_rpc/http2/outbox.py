@@ -83,7 +83,7 @@ class Outbox:
 
     @property
     def ready_streams(self) -> int:
-        """How many streams have output to send now."""
+        """The number of streams that have output to send now."""
         return len(self._ready)
 
     def control(self, frame: bytes) -> None:

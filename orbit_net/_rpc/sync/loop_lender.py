@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sized
 
 _PAUSE: Final = 0.01
-"""Seconds between the owner's checks for an unused loop. Nobody may run the loop for up to twice this time."""
+"""Seconds between the owner's checks for an unused loop. The loop can stay paused for twice this time."""
 _TURN: Final = 0.1
 """Seconds after which a caller returns the loop and just waits."""
 _OTHER_SIGNALS: Final = tuple(_signal.valid_signals() - {_signal.SIGINT})

@@ -89,7 +89,7 @@ class Operation(Generic[Result]):
         try:
             self._result = await self._function(*self._args)
         except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
-            if not scope.cancel_called:  # else nobody waits for the outcome
+            if not scope.cancel_called:  # a cancelled operation has no waiting caller
                 if is_loop_shutdown(error):
                     return False
                 self._error = error

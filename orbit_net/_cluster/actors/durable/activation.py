@@ -75,7 +75,7 @@ _NULL: Final = InvocationValue("null")
 
 
 class Arrival(NamedTuple):
-    """What is known of a queued turn; kept in its ``arguments``. ``loads`` is ``Storage.loads`` at that time."""
+    """Metadata of a queued turn, kept in its ``arguments``. ``loads`` is ``Storage.loads`` at that time."""
 
     header: Header
     loads: int

@@ -62,7 +62,7 @@ class Reminder(NamedTuple):
 
     @property
     def next_attempt(self) -> int:
-        """When it fires next."""
+        """The next firing time."""
         return self.due if self.retry is None else self.retry
 
 

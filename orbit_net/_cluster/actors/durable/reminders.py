@@ -43,7 +43,7 @@ class ReminderPoller:
         """Seconds between two polls. Reminders that this node saves need none: see :meth:`expect`."""
         self._host = host
         self._next = inf
-        """When to read the index next, on the event loop's clock."""
+        """The time of the next poll of the index, on the event loop's clock."""
         self._sooner = Signal()
         self._finished = Signal()
         self._waking: dict[str, bool] = {}

@@ -1,4 +1,4 @@
-"""What the annotations of an ``Actor`` class define: its state, and its methods' arguments and results. No I/O."""
+"""The schema of an ``Actor`` class: the annotated types of its state, method arguments and results. No I/O."""
 
 from __future__ import annotations
 

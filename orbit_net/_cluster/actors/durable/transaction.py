@@ -68,7 +68,7 @@ class Transaction:
         self.failure: InvocationFailure | None = None
         """Why it cannot commit any more."""
         self.outcomes: dict[str, int] | None = {}
-        """What to report to each participant after the turn, by default NOT_COMMITTED. None if the caller reports."""
+        """The outcome for each participant after the turn, by default NOT_COMMITTED. None if the caller reports it."""
 
     def fail(self, reason: str, *, retry: bool) -> None:
         """Prevent the commit. A conflict takes precedence, since other errors may be its consequences."""
