@@ -1,8 +1,10 @@
 """Virtual actors: hosting, routing and invocation. The names of :mod:`orbit_net.messaging`, and the client."""
 
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import lazy_exports
 from orbit_net._cluster.node.cluster_client import ClusterClient, connect
 from orbit_net.messaging import (
-    Actor,
     ActorNode,
     ActorProxy,
     ActorRef,
@@ -16,8 +18,15 @@ from orbit_net.messaging import (
     current_invocation,
     idempotent,
     reentrant,
-    transactional,
+    stored_as,
 )
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.actor import Actor, transactional
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"orbit_net._cluster.actors.durable.actor": ["Actor", "transactional"]}
+    )
 
 __all__ = [
     "Actor",
@@ -36,5 +45,6 @@ __all__ = [
     "current_invocation",
     "idempotent",
     "reentrant",
+    "stored_as",
     "transactional",
 ]

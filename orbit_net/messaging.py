@@ -1,16 +1,24 @@
 """Virtual actors: host them on a node, and invoke them from any node or client."""
 
 from importlib import import_module
+from typing import TYPE_CHECKING
 
+from orbit_net._base.lazy import lazy_exports
 from orbit_net._cluster.actors.actor_server import ActorServer
-from orbit_net._cluster.actors.actor_type import idempotent, reentrant
+from orbit_net._cluster.actors.actor_type import idempotent, reentrant, stored_as
 from orbit_net._cluster.actors.connection_service import Invoke, OrbitConnectionService
 from orbit_net._cluster.actors.current_invocation import CurrentInvocation, current_invocation
-from orbit_net._cluster.actors.durable.actor import Actor, transactional
 from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.actors.durable.actor import Actor, transactional
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"orbit_net._cluster.actors.durable.actor": ["Actor", "transactional"]}
+    )
 
 __all__ = [
     "Actor",
@@ -27,6 +35,7 @@ __all__ = [
     "current_invocation",
     "idempotent",
     "reentrant",
+    "stored_as",
     "transactional",
 ]
 

@@ -57,6 +57,17 @@ def write_json(value: Any) -> str:
     return text
 
 
+def write_unicode_json(value: Any) -> str:
+    """Return JSON like :func:`write_json`, but without escapes for the characters that UTF-8 can encode."""
+    try:
+        text = "".join(_encode_unicode(value, 0))
+    except RecursionError:
+        raise ValueError(TOO_DEEP) from None
+    if len(text) > DEPTH:
+        _check_depth(text, value)
+    return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
+
+
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a valid JSON number")
 
@@ -72,21 +83,23 @@ _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_f
 _LENIENT: Final[Any] = json.JSONDecoder()
 
 
-def _encoder() -> Callable[[Any, int], Iterable[str]]:
+def _encoder(*, ascii_only: bool) -> Callable[[Any, int], Iterable[str]]:
     """Return a reusable C encoder. The standard library creates one per call, which dominates for short texts."""
-    usual = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False)
+    usual = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False, ensure_ascii=ascii_only)
+    strings = json.encoder.encode_basestring_ascii if ascii_only else json.encoder.encode_basestring
     try:
         make: Any = json.encoder.c_make_encoder  # type: ignore[attr-defined]
         made: Callable[[Any, int], Iterable[str]] = make(
-            None, usual.default, json.encoder.encode_basestring_ascii, None, ":", ",", False, False, False
+            None, usual.default, strings, None, ":", ",", False, False, False
         )
     except (AttributeError, TypeError):  # undocumented, and missing on PyPy
         return lambda value, _: usual.encode(value)
     return made
 
 
-_encode: Final = _encoder()
+_encode: Final = _encoder(ascii_only=True)
 """Called with a value and 0; returns the parts of its text."""
+_encode_unicode: Final = _encoder(ascii_only=False)
 
 
 def _check_depth(text: str, value: Any) -> None:

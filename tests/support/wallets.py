@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from decimal import Decimal
 
 import anyio
 
+from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.state.memory import MemoryStore
+from orbit_net._cluster.state.store import Write
 from orbit_net.actors import Actor, ActorNode, reentrant, transactional
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed, OrbitError
@@ -83,6 +86,15 @@ class ScriptedStore(MemoryStore):
         self.commits = []
         self.loads = self.entries_read = 0
 
+    def put(self, actor, document, fence=0):
+        """Store a document, given as a JSON value or as bytes."""
+        data = document if isinstance(document, bytes) else json.dumps(document).encode()
+        self.apply([Write(actor, getattr(self.records.get(actor), "version", 0), fence, data)])
+
+    def document(self, actor):
+        """Return a stored document as a JSON value."""
+        return json.loads(self.records[actor].data)
+
     async def load(self, actor):
         """Count the load."""
         self.loads += 1
@@ -109,7 +121,7 @@ class Nodes:
     def __init__(self, classes, store, security):
         self.store = store or ScriptedStore()
         self.streams = []
-        info = NodeInfo(NodeId("host"), "host", 1, NodeCapabilities(tuple(one.__name__ for one in classes)))
+        info = NodeInfo(NodeId("host"), "host", 1, NodeCapabilities(tuple(map(name_of, classes))))
         self.host = ActorNode(info.id, StaticNodeResolver([info], local=info.id), store=self.store, security=security)
         self.client = ActorNode(NodeId("client"), StaticNodeResolver([info]), connector=self._connect)
         self.server = Server([self.host.service])

@@ -44,7 +44,7 @@ def escaping(error: BaseException) -> BaseException | None:
 
     In an exception group, that is the first KeyboardInterrupt or SystemExit, or else the cancellation.
     """
-    leaves = list(_leaves(error))
+    leaves = list(leaves_of(error))
     for leaf in leaves:
         if isinstance(leaf, (KeyboardInterrupt, SystemExit)):
             return leaf
@@ -82,13 +82,14 @@ def is_silent(error: BaseException, *also: type[BaseException]) -> bool:
     True if it consists only of cancellation, GeneratorExit, KeyboardInterrupt, SystemExit and the types in ``also``.
     """
     kinds = (anyio.get_cancelled_exc_class(), GeneratorExit, KeyboardInterrupt, SystemExit, *also)
-    return all(isinstance(leaf, kinds) for leaf in _leaves(error))
+    return all(isinstance(leaf, kinds) for leaf in leaves_of(error))
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def leaves_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception, or those in a group and its subgroups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _leaves(inner)
+            yield from leaves_of(inner)
     else:
         yield error
 

@@ -1,42 +1,43 @@
-"""An actor activation: the instance, its mailbox, and the task that runs its invocations one at a time."""
+"""An actor activation: its lifecycle, its mailbox, and the task that runs its turns one at a time."""
 
 from __future__ import annotations
 
 import logging
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
-from orbit_net._base.strict_json import write_json
-from orbit_net._cluster.actors.chain import WaitChain, calling
+from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.mailbox import Mailbox
-from orbit_net._cluster.actors.reply_to import DEADLOCK, LOST, PLATFORM
+from orbit_net._cluster.actors.runner import INTERRUPTED
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable
 
+    from anyio.abc import TaskGroup
+
+    from orbit_net._cluster.actors.actor_stats import InvocationReport
     from orbit_net._cluster.actors.actor_type import ActorType
-    from orbit_net._cluster.actors.chain import WaitingTurn
     from orbit_net._cluster.actors.mailbox import Turn
+    from orbit_net._cluster.actors.runner import Runner
     from orbit_net._cluster.actors.settings import ActorSettings
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationResult
 
+Result = TypeVar("Result")
 
 _log = logging.getLogger("orbit_net.messaging")
 
 _LEASE: Final = "the node lost its lease before the method started"
-INTERRUPTED: Final = InvocationFailure("the node stopped, or lost its lease, while the method ran", LOST)
-"""Reported as LOST, not as undelivered, because the method may have had partial effects."""
 
 
 class Phase(Enum):
@@ -60,21 +61,29 @@ class Activation:
 
     With a ``claim``, the actor is valid only while the node's lease is. The lease is checked before each turn. A result
     produced after it expired is discarded, because the next activation may have started without it.
+
+    Each turn of a ``@reentrant`` method has a task of its own. Deactivation waits for them, and they count as queued.
+
+    A :class:`Runner`, made by ``new_runner``, calls the methods and saves what they change.
     """
 
     __slots__ = (
         "_actor",
         "_cancel_result",
-        "_claim",
+        "_clock",
+        "_group",
+        "_interleaved",
         "_life",
-        "_mailbox",
         "_reported",
+        "_runner",
         "_running",
         "_scope",
         "_settings",
-        "_type",
         "_work",
+        "actor_type",
+        "claim",
         "late",
+        "mailbox",
         "phase",
         "quiet_since",
         "reference",
@@ -84,32 +93,39 @@ class Activation:
         self,
         reference: AddressableReference,
         actor_type: ActorType,
+        new_runner: Callable[[Activation], Runner],
         settings: ActorSettings,
         claim: ActorClaim | None,
         running: dict[Activation, tuple[str, float]],
     ) -> None:
         self.reference = reference
+        self.actor_type = actor_type
+        self.claim = claim
         self.phase = Phase.ALIVE
         self.quiet_since: float | None = None
+        self.mailbox = Mailbox()
         self.late: list[Turn] = []
-        self._type = actor_type
         self._settings = settings
-        self._claim = claim
+        self._clock = current_backend().clock
         self._life = anyio.CancelScope()
         self._running = running
         """Shared by all activations: the method or hook that each runs now and its start time, the oldest first."""
         self._scope: anyio.CancelScope | None = None
         """Around ``on_activate``, then around all turns until one is cancelled: a scope per turn would be slow."""
         self._cancel_result = INTERRUPTED
-        self._mailbox = Mailbox()
         self._work = LoneSignal()
+        self._group: TaskGroup | None = None
+        self._interleaved = 0
         self._actor: Any = None
         self._reported = False
+        self._runner = new_runner(self)
+
+    # --- the mailbox -----------------------------------------------------------------------------
 
     @property
     def size(self) -> int:
-        """The number of queued turns."""
-        return len(self._mailbox.turns) + len(self.late)
+        """The number of queued turns and of running re-entrant ones."""
+        return len(self.mailbox.turns) + len(self.late) + self._interleaved
 
     @property
     def is_quiet(self) -> bool:
@@ -118,18 +134,21 @@ class Activation:
 
     def sweep(self) -> None:
         """Drop queued turns whose callers have timed out or disconnected."""
-        self._mailbox.sweep(anyio.current_time())
+        self.mailbox.sweep(anyio.current_time())
 
     def let_go(self) -> None:
         """Drop queued turns whose caller's stream has ended."""
-        self._mailbox.let_go()
+        self.mailbox.let_go()
         late, self.late[:] = self.late[:], [turn for turn in self.late if turn.reply_to.wanted]
         for turn in late:
             if not turn.reply_to.wanted:
                 dropped(turn.reply_to)
 
-    def add(self, turn: Turn) -> None:
-        """Queue a turn. While the actor is closing, the turn is kept for the next activation."""
+    def add(self, arriving: Turn) -> None:
+        """Queue a turn, or start a re-entrant one. While the actor is closing, it is kept for the next activation."""
+        turn = self._runner.admit(arriving)
+        if turn is None or (turn.invocation.method in self.actor_type.reentrant and self._add_reentrant(turn)):
+            return
         if isinstance(turn.reply_to, Received):
             turn.reply_to.keeper = self
         if self.phase is Phase.LOST:
@@ -140,12 +159,16 @@ class Activation:
         if self.phase is not Phase.ALIVE:
             self.late.append(turn)
             return
-        self._mailbox.turns.append(turn)
+        self.mailbox.turns.append(turn)
+        self._work.set()
+
+    def wake(self) -> None:
+        """Make the actor's task check its runner for a turn again."""
         self._work.set()
 
     def close(self) -> None:
         """Start deactivation: drain the mailbox first, unless the lease has expired. Does not wait."""
-        if not self._is_lost() and self.phase is Phase.ALIVE:
+        if not self.is_lost() and self.phase is Phase.ALIVE:
             self.phase = Phase.CLOSING
             self._work.set()
 
@@ -160,17 +183,17 @@ class Activation:
     def defer_queued(self) -> None:
         """Close without running the queued turns: they are delivered again after the deactivation."""
         self.close()
-        self.late[:0] = self._mailbox.turns
-        self._mailbox.turns.clear()
+        self.late[:0] = self.mailbox.turns
+        self.mailbox.turns.clear()
 
     def queued_callers(self) -> list[AddressableReference]:
         """Return the actors whose invocations have not started."""
-        callers = dict.fromkeys(turn.calling_actor for turn in (*self._mailbox.turns, *self.late))
+        callers = dict.fromkeys(turn.calling_actor for turn in (*self.mailbox.turns, *self.late))
         return [caller for caller in callers if caller is not None]
 
     def reject_queued(self, caller: AddressableReference, failure: InvocationFailure) -> None:
         """Fail the invocations by one actor that have not started."""
-        for turns in (self._mailbox.turns, self.late):
+        for turns in (self.mailbox.turns, self.late):
             rejected = [turn for turn in turns if turn.calling_actor == caller]
             kept = [turn for turn in turns if turn.calling_actor != caller]
             turns.clear()
@@ -178,9 +201,11 @@ class Activation:
             for turn in rejected:
                 turn.reply_to.answer(failure)
 
-    def _is_lost(self) -> bool:
+    # --- the lifecycle ---------------------------------------------------------------------------
+
+    def is_lost(self) -> bool:
         """Return whether the node's lease has expired; if so, fail all queued turns."""
-        if self._claim is None or not self._claim.incarnation.is_over(anyio.current_time()):
+        if self.claim is None or not self.claim.incarnation.is_over(self._clock()):
             return False
         if self.phase in (Phase.ALIVE, Phase.CLOSING):
             self.phase = Phase.LOST
@@ -209,6 +234,8 @@ class Activation:
             raise
         finally:
             self.phase = Phase.GONE
+            self._runner.close()
+            del self._runner, self._actor  # both refer to this object
             if self._reported:
                 self._emit_lifecycle(begins=False)
 
@@ -223,70 +250,67 @@ class Activation:
     def abandon(self, reason: str = "the node stopped before the method began") -> None:
         """Fail all queued turns."""
         failure = Failure(reason)
-        self._mailbox.empty(failure)
+        self.mailbox.empty(failure)
         for turn in self.late:
             turn.reply_to.answer(failure)
         self.late.clear()
 
     async def _activate(self) -> bool:
-        if self._is_lost() or not self._has_valid_turn():
+        """Create the instance and run ``on_activate``; return whether ``on_deactivate`` has to follow."""
+        if self.is_lost() or not self._has_valid_turn():
+            return False
+        if (unavailable := await self._runner.load()) is not None:
+            self._fail_queued(unavailable)
+            return False
+        if self.is_lost():
             return False
         # The callers of the queued turns also wait for any actor that the hook invokes.
-        waiting = self._hook_chain(self._mailbox.turns)
+        waiting = self._runner.start_hook(self.mailbox.turns)
         calling.set(waiting)
         try:
-            self._actor = self._make()
+            self._actor = self._runner.create()
             hook = getattr(self._actor, "on_activate", None)
             if hook is not None:
                 self._running[self] = "on_activate", anyio.current_time()
                 with anyio.CancelScope() as self._scope:
                     await hook()
                 if self._scope.cancelled_caught:
-                    self.phase = Phase.CLOSING
-                    self._mailbox.empty(self._cancel_result)
+                    self._fail_queued(self._cancel_result)
                     return False
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
             _log.error("activating actor %s failed", self.reference, exc_info=True)
-            # Later turns wait for the next activation attempt. The queued turns fail now; keeping them would retry the
-            # activation without end.
-            self.phase = Phase.CLOSING
             what = f"activating {self.reference}"
-            if isinstance(error, InvocationFailed):
-                failure = refusal(f"{what} failed: {error.reason}", platform_of(error))
-            else:
-                failure = failure_of(what, error)
-            self._mailbox.empty(failure)
+            self._fail_queued(failure_of(what, error, f"{what} failed: "))
             return False
         finally:
             waiting.end()
             self._running.pop(self, None)
         _log.debug("actor %s is activated", self.reference, extra={"actor": str(self.reference)})
+        if (failure := await self._runner.finish_hook("on_activate")) is not None:
+            self._fail_queued(failure)
         return True
 
-    def _make(self) -> Any:
-        return self._type.make(self.reference)
-
-    def _hook_chain(self, asked: Iterable[WaitingTurn]) -> WaitChain:
-        return WaitChain(self.reference, asked, self._claim)
+    def _fail_queued(self, failure: Failure | InvocationFailure) -> None:
+        """End a failed activation. Later turns wait for the next; keeping the queued ones would retry without end."""
+        self.close()
+        self.mailbox.empty(failure)
 
     def _has_valid_turn(self) -> bool:
         """Reject leading turns with an unknown method or bad arguments; return whether a valid turn remains."""
-        turns = self._mailbox.turns
+        turns = self.mailbox.turns
         while turns:
-            first = turns[0]
             try:
-                turns[0] = first._replace(arguments=self._type.bind(first.invocation))
+                self._runner.check(turns[0])
             except InvocationFailed as error:
-                turns.popleft()
-                first.reply_to.answer(refusal(error.reason))
+                turns.popleft().reply_to.answer(refusal(error.reason))
             else:
                 return True
         self.phase = Phase.CLOSING
         return False
 
     async def _deactivate(self) -> None:
-        waiting = self._hook_chain(())  # the next activation waits for this hook
+        waiting = self._runner.start_hook(())  # the next activation waits for this hook
         calling.set(waiting)
         try:
             hook = getattr(self._actor, "on_deactivate", None)
@@ -296,11 +320,13 @@ class Activation:
         finally:
             waiting.end()
             self._running.pop(self, None)
+        if (failure := await self._runner.finish_hook("on_deactivate")) is not None:
+            _log.error("on_deactivate of actor %s failed: %s", self.reference, failure.description)
 
     async def _shutdown_step(self, name: str, step: Callable[[], Awaitable[None]]) -> None:
         """Run a shutdown step with the deactivation timeout. Failures are logged, since no caller waits for it."""
         # Without the lease there is nothing to release, and saving state could overwrite newer state.
-        if self._is_lost():
+        if self.is_lost():
             return
         with anyio.move_on_after(self._settings.deactivation) as scope:
             try:
@@ -312,8 +338,31 @@ class Activation:
             text = "%s of %s timed out after %g s (actors.deactivation)"
             _log.warning(text, name, self.reference, self._settings.deactivation, extra={"actor": str(self.reference)})
 
+    # --- turns -----------------------------------------------------------------------------------
+
     async def _serve(self) -> None:
-        """Run turns until closed. After a cancelled turn the actor goes on, as after one that raised."""
+        """Run turns until closed, and wait for the re-entrant ones."""
+        if not self.actor_type.reentrant:
+            await self._serve_mailbox()
+            return
+        try:
+            async with anyio.create_task_group() as self._group:
+                turns = self.mailbox.turns
+                for _ in range(len(turns)):
+                    turn = turns.popleft()
+                    if turn.invocation.method in self.actor_type.reentrant:
+                        self._start_reentrant(self._group, turn)
+                    else:
+                        turns.append(turn)
+                await self._serve_mailbox()
+                self._group = None
+        except BaseExceptionGroup as group:  # only fatal errors get here, and the node expects them unwrapped
+            raise group.exceptions[0] from None
+        finally:
+            self._group = None
+
+    async def _serve_mailbox(self) -> None:
+        """Run the queued turns until closed. After a cancelled turn the actor goes on, as after one that raised."""
         while True:
             self._cancel_result = INTERRUPTED
             with anyio.CancelScope() as self._scope:
@@ -323,76 +372,119 @@ class Activation:
                 return
 
     async def _run_turns(self) -> None:
-        mailbox, turns = self._mailbox, self._mailbox.turns
-        leased, current_time = self._claim is not None, current_backend().clock
-        now = current_time()
+        runner, take, turns = self._runner, self._runner.take, self.mailbox.turns
+        leased, clock = self.claim is not None, self._clock
+        now = clock()
+        idle_since = None
         # A turn that arrives at an idle actor cannot have expired, so the clock is not read again for it.
-        while True:
-            while not (leased and self._is_lost()):
-                turn = mailbox.take(now)
-                if turn is None:
-                    break
-                self._running[self] = turn.invocation.method, current_time()
+        while not (leased and self.is_lost()):
+            turn = take(now)
+            if turn is not None:
+                self._running[self] = turn.invocation.method, clock()
                 await self._run_turn(turn)
                 if self._cancel_result is not INTERRUPTED:
                     return  # the method finished despite its cancellation, which must not hit the next one
+                if not turn.background:
+                    idle_since = None
                 if turns:
-                    now = current_time()
-            if self.phase is not Phase.ALIVE:
+                    now = clock()
+            elif runner.is_locked:
+                await self._work.wait()
+                now = clock()
+            elif self.phase is not Phase.ALIVE:
                 return
-            self.quiet_since = now = current_time()
-            await self._work.wait()
-            self.quiet_since = None
+            else:
+                now = clock()
+                self.quiet_since = now if idle_since is None else idle_since
+                await self._work.wait()
+                idle_since, self.quiet_since = self.quiet_since, None
 
     async def _run_turn(self, turn: Turn) -> None:
-        waiting = WaitChain(self.reference, (turn,), self._claim)
-        calling.set(waiting)
-        result: InvocationResult | None = None
-        report: InvocationReport | None = None
-        audience = observed.actors
-        if audience is not None:
-            from orbit_net._cluster.actors.actor_stats import InvocationReport  # noqa: PLC0415 - few observe
-
-            report = InvocationReport(audience, "server", turn.invocation)
+        result: InvocationResult | Failure | None = None
+        report = None if observed.actors is None else _report(turn)
         try:
-            result = await self._result(turn)
-            if self._claim is not None and self._is_lost():
-                result = INTERRUPTED
+            result = await self._runner.run(turn)
+        except BaseException:
+            result = self._cancel_result
+            raise
         finally:
-            waiting.end()
-            del self._running[self]
-            turn.reply_to.answer(self._cancel_result if result is None else result)
+            self._running.pop(self, None)
+            if result is not None:
+                turn.reply_to.answer(result)
             if report is not None:
                 report.end("value" if isinstance(result, InvocationValue) else "failure")
 
-    async def _result(self, turn: Turn) -> InvocationResult:
-        method = turn.invocation.method
-        returned = False
+    def end_cancellable(self) -> InvocationFailure | None:
+        """Keep the rest of the running turn from being cancelled. If it was, or the lease has expired, return why."""
+        self._running.pop(self, None)
+        return self._cancel_result if self._cancel_result is not INTERRUPTED or self.is_lost() else None
+
+    async def confine(self, step: Callable[[], Awaitable[Result]]) -> Result | InvocationFailure:
+        """Run the cancellable part of a turn, such that the turn continues after a cancellation and gets its reason."""
+        outer = self._scope
+        result: Result | InvocationFailure = INTERRUPTED
         try:
-            # Arguments are parsed here, not on arrival: queued JSON text takes a tenth of the memory.
-            positional, named = turn.arguments or self._type.bind(turn.invocation)
-            value = await getattr(self._actor, method)(*positional, **named)
-            # From here on, an error must say that the method did run, so that the caller does not retry it.
-            returned = True
-            return InvocationValue(write_json(value))
-        except InvocationFailed as error:
-            return refusal(error.reason, platform_of(error))
-        except BaseException as error:  # noqa: BLE001 - an actor may raise anything
-            reraise_fatal(error)
-            _log.error("actor method %s.%s failed", self.reference, method, exc_info=True)
-            if returned:
-                return refusal(f"the value of {method} cannot be written as JSON: {_json_text(error)}")
-            return failure_of("the invocation", error)
+            with anyio.CancelScope() as self._scope:
+                result = await step()
+        finally:
+            self._scope = outer
+        failure, self._cancel_result = self.end_cancellable(), INTERRUPTED
+        return failure or result
+
+    # --- re-entrant turns ------------------------------------------------------------------------
+
+    def _add_reentrant(self, turn: Turn) -> bool:
+        """Start or reject a re-entrant turn; return False if it has to be queued."""
+        if self.is_lost():
+            return False
+        waits = self.reference in turn.callers or (turn.caller is not None and self.reference in turn.caller.chain())
+        # A closing actor still takes the calls that its own turns wait for.
+        if self._group is not None and (waits or self.phase is Phase.ALIVE):
+            self._start_reentrant(self._group, turn)
+            return True
+        if waits:  # a hook is running
+            turn.reply_to.answer(refusal(comes_back(self.reference)))
+        return waits
+
+    def _start_reentrant(self, group: TaskGroup, turn: Turn) -> None:
+        self._interleaved += 1
+        self._touch()
+        with free():
+            group.start_soon(self._run_reentrant, turn)
+
+    def _touch(self) -> None:
+        if self.quiet_since is not None:
+            self.quiet_since = anyio.current_time()
+
+    async def _run_reentrant(self, turn: Turn) -> None:
+        result: InvocationResult | Failure = INTERRUPTED
+        report, limit = _report(turn), self._settings.max_turn
+        try:
+            if not turn.reply_to.wanted:
+                dropped(turn.reply_to)
+            elif not self.is_lost():
+                with anyio.move_on_after(limit) as scope:
+                    result = await self._runner.run_reentrant(turn)
+                if self.is_lost():
+                    result = INTERRUPTED
+                elif scope.cancelled_caught:
+                    name = f"{self.reference}.{turn.invocation.method}"
+                    result = refusal(f"{name} was cancelled after running for more than {limit:g} s (actors.max_turn)")
+        finally:
+            self._interleaved -= 1
+            self._touch()
+            turn.reply_to.answer(result)
+            if report is not None:
+                report.end("value" if isinstance(result, InvocationValue) else "failure")
 
     def __repr__(self) -> str:
         return f"<Activation {self.reference} {self.phase.value}, {self.size} waiting>"
 
 
-def platform_of(error: InvocationFailed) -> str:
-    """Keep a deadlock retryable on its way up the call chain."""
-    return DEADLOCK if error.platform == DEADLOCK else PLATFORM
+def _report(turn: Turn) -> InvocationReport | None:
+    """Report the start of a turn to observers, if there are any."""
+    if observed.actors is None:
+        return None
+    from orbit_net._cluster.actors.actor_stats import InvocationReport  # noqa: PLC0415 - few observe
 
-
-def _json_text(error: BaseException) -> str:
-    """Return the JSON encoder's message, but only the type of other errors, whose text may be confidential."""
-    return str(error) if type(error) in (TypeError, ValueError) else type(error).__name__
+    return InvocationReport(observed.actors, "server", turn.invocation)

@@ -16,27 +16,28 @@ from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.activation import Activation, Phase
-from orbit_net._cluster.actors.actor_type import ActorType
+from orbit_net._cluster.actors.actor_type import ActorType, is_typed, name_of
 from orbit_net._cluster.actors.chain import comes_back, free
-from orbit_net._cluster.actors.durable.activation import DurableActivation
-from orbit_net._cluster.actors.durable.actor import Actor, is_durable
-from orbit_net._cluster.actors.durable.actor_class import ActorClass
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
-from orbit_net._cluster.actors.interleaving import InterleavingActivation
 from orbit_net._cluster.actors.mailbox import Turn
 from orbit_net._cluster.actors.reply_to import LOST
+from orbit_net._cluster.actors.runner import PlainRunner
 from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from typing import TypeAlias
 
-    from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.runner import Runner
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
+
+    Factory: TypeAlias = Callable[[AddressableReference], Any]
+    Hosted: TypeAlias = tuple[ActorType, Callable[[Activation], Runner]]
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -140,8 +141,11 @@ class ActorServer(Openable):
         self._emptied = Signal()
         self._leaving = Signal()
         self._all_leave = False
-        self._host: Host | None = None
-        """Set by the node that owns this server."""
+        self._runners: dict[str, Callable[[Activation], Runner]] = {}
+        self._host_typed: Callable[[type, str, Factory | None], Hosted] | None = None
+        """Prepares a subclass of ``Actor``. It is set by the node that owns this server."""
+        self._reentrant: set[tuple[str, str]] = set()
+        """The known re-entrant methods, as actor type and method name."""
         self._may_have = has_room
         self._quota = ActivationQuota(self._has_room)
 
@@ -152,27 +156,22 @@ class ActorServer(Openable):
         name: str | None = None,
         factory: Callable[[AddressableReference], Any] | None = None,
     ) -> None:
-        """Register an actor class under ``name``, by default the class name.
+        """Register an actor class under ``name``, by default the class name or that of :func:`stored_as`.
 
         ``factory``, by default the class, is called with the actor's reference. The optional hooks ``async def
         on_activate(self)`` and ``on_deactivate(self)`` run around each activation. Raises :class:`ConfigurationError`
         if the name is taken.
         """
-        name = actor_class.__name__ if name is None else name
+        name = name_of(actor_class) if name is None else name
         if name in self._types:
             raise ConfigurationError(f"the actor type {name!r} is already registered")
-        host = self._host
-        if not issubclass(actor_class, Actor):
-            self._types[name] = ActorType(actor_class, name, factory)
-        elif host is None:
+        if not is_typed(actor_class):
+            self._types[name], self._runners[name] = ActorType(actor_class, name, factory), PlainRunner
+        elif self._host_typed is None:
             raise ConfigurationError(f"{name} is an Actor, which needs a node: register it with an ActorNode")
         else:
-            self._types[name] = ActorClass(actor_class, name, factory, host)
-        if host is not None:
-            host.reentrant.update((name, method) for method in self._types[name].reentrant)
-            if is_durable(actor_class):
-                host.durable_types.add(name)
-                host.start()
+            self._types[name], self._runners[name] = self._host_typed(actor_class, name, factory)
+        self._reentrant.update((name, method) for method in self._types[name].reentrant)
 
     @property
     def addressable_types(self) -> tuple[str, ...]:
@@ -374,10 +373,9 @@ class ActorServer(Openable):
             of = "" if admitted else f", {self._quota.count(client or '')} of them for {client}"
             reason = f"no capacity for another actor: {len(self._activations)} are active{of}"
             return Failure(reason, full=True)
-        kind: Callable[..., Activation] = InterleavingActivation if actor_type.reentrant else Activation
-        if isinstance(actor_type, ActorClass):
-            kind = DurableActivation
-        activation = self._activations[reference] = kind(reference, actor_type, self.settings, claim, self._running)
+        runner = self._runners[actor_type.name]
+        activation = Activation(reference, actor_type, runner, self.settings, claim, self._running)
+        self._activations[reference] = activation
         if client is not None:
             self._quota.enter(client, activation)
         with free():  # the actor outlives the call that activates it

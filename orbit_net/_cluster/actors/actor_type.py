@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, Invocation
 
 Function = TypeVar("Function", bound="Callable[..., Any]")
+Class = TypeVar("Class", bound=type)
 
 
 _KEPT: Final = "__orbit_parameters__"
@@ -150,6 +151,7 @@ def unwrapped(invocation: Invocation) -> Invocation:
 
 _MARK: Final = "__orbit_idempotent__"
 REENTRANT: Final = "__orbit_reentrant__"
+_STORED_AS: Final = "__orbit_stored_as__"
 _HOOKS: Final = frozenset({"on_activate", "on_deactivate"})
 
 
@@ -184,6 +186,37 @@ def reentrant(function: Function) -> Function:
     """
     setattr(function, REENTRANT, True)
     return function
+
+
+def stored_as(name: str) -> Callable[[Class], Class]:
+    """Let a renamed class keep its former name in the state store and between nodes. Subclasses do not inherit it.
+
+    Use it on an actor class, or on a dataclass that is a member of a union in an actor's state.
+
+    Example::
+
+        @stored_as("Wallet")
+        class Account(Actor[Purse]): ...
+    """
+    if type(name) is not str or not name:
+        raise ConfigurationError('stored_as needs the former name of the class, as in @stored_as("Wallet")')
+
+    def mark(kind: Class) -> Class:
+        setattr(kind, _STORED_AS, name)
+        return kind
+
+    return mark
+
+
+def name_of(kind: type) -> str:
+    """Return the name of a class in the state store and between nodes."""
+    name: str = kind.__dict__.get(_STORED_AS, kind.__name__)
+    return name
+
+
+def is_typed(actor_class: type) -> bool:
+    """Return whether a class derives from ``Actor``, without importing the package of durable actors."""
+    return hasattr(actor_class, "_orbit_owner")
 
 
 def marks_of(actor_class: type) -> Marks:

@@ -11,11 +11,10 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, whole
 from orbit_net._cluster.actors.actor_type import unwrapped
-from orbit_net._cluster.actors.failure import failure_of, refusal
+from orbit_net._cluster.actors.failure import failure_of, is_declared
 from orbit_net._cluster.actors.handshake import DRAINED, INTRODUCES
 from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._cluster.actors.session import Session
-from orbit_net.errors import InvocationFailed
 from orbit_net.model import (
     Failure,
     InfoRequest,
@@ -155,11 +154,10 @@ class OrbitConnectionService(ConnectionServiceBase):
                     f"the invoke callback must return the actor's result as a JSON str, not {type(value).__name__}"
                 )
             received.answer(InvocationValue(value))
-        except InvocationFailed as error:
-            received.answer(refusal(error.reason))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
-            _log.error("the invocation of %s failed", invocation.method, exc_info=True)
+            if not is_declared(error):
+                _log.error("the invocation of %s failed", invocation.method, exc_info=True)
             received.answer(failure_of("the invocation", error))
 
     def __repr__(self) -> str:

@@ -10,6 +10,7 @@ import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
+from orbit_net._cluster.actors.failure import error_of
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation, oversize
 from orbit_net._cluster.actors.reply_to import (
     ABORTED,
@@ -261,12 +262,7 @@ def _check_chain(invocation: Invocation, caller: WaitChain, reentrant: Collectio
 
 
 def _failed(invocation: Invocation, failure: InvocationFailure) -> OrbitError:
-    error = InvocationFailed(
-        failure.description,
-        actor_type=invocation.reference.addressable_type,
-        method=invocation.method,
-        platform=failure.platform,
-    )
+    error = error_of(invocation, failure)
     # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
     error.retryable = failure.platform == DEADLOCK
     kind = _DURABLE_ERRORS.get(failure.platform)

@@ -20,11 +20,12 @@ _LATE: Final = Failure("the caller's deadline expired before the method started"
 
 
 class Turn(NamedTuple):
-    """One invocation in a mailbox. ``arguments`` is None until they are parsed, just before the method starts."""
+    """One invocation in a mailbox. ``note`` is the runner's. A ``background`` turn does not keep its actor active."""
 
     invocation: Invocation
     reply_to: ReplyTo
-    arguments: Any = None
+    note: Any = None
+    background: bool = False
 
     @property
     def callers(self) -> tuple[AddressableReference, ...]:

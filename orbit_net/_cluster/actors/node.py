@@ -13,17 +13,12 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._cluster.actors.actor_server import ActorServer
-from orbit_net._cluster.actors.actor_type import Marks, marks_of
+from orbit_net._cluster.actors.actor_type import Marks, is_typed, marks_of, name_of
 from orbit_net._cluster.actors.announcement import Inquiry, announce
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.connection_service import answer_about
 from orbit_net._cluster.actors.deadlock import DeadlockDetector
 from orbit_net._cluster.actors.departures import Departures
-from orbit_net._cluster.actors.durable.actor import Actor as ActorBase
-from orbit_net._cluster.actors.durable.actor_class import ActorClass
-from orbit_net._cluster.actors.durable.host import Host
-from orbit_net._cluster.actors.durable.reference import DurableRef
-from orbit_net._cluster.actors.durable.schema import Schema
 from orbit_net._cluster.actors.handover import Handover
 from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
@@ -51,6 +46,8 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._cluster.actors.connection_service import OrbitConnectionService
+    from orbit_net._cluster.actors.durable.reference import DurableRef
+    from orbit_net._cluster.actors.durable.registry import Registry
     from orbit_net._cluster.actors.inbound_request import Received
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.settings import ActorSettings
@@ -159,11 +156,18 @@ class ActorNode(Openable):
         self._router = InvocationRouter(
             node_id, self._lookup, self._links, self.actors, self._handover, self._tasks, timeout=self.settings.timeout
         )
-        self._host = self.actors._host = Host(  # noqa: SLF001 - internal to this package
-            self, self._tasks, self._links.timers, self._random, self._deliver_late, self._invoker.reentrant
-        )
-        self._types = self.actors._types  # noqa: SLF001 - internal to this package
+        self._registry: Registry | None = None
+        self.actors._host_typed = lambda *given: self._durable().register(*given)  # noqa: SLF001 - as above
+        self.actors._reentrant = self._invoker.reentrant  # noqa: SLF001 - as above
         self._unsubscribe: Callable[[], None] | None = None
+
+    def _durable(self) -> Registry:
+        """Return the node's part for subclasses of ``Actor``, which is created when the first one is used."""
+        if self._registry is None:
+            from orbit_net._cluster.actors.durable.registry import Registry  # noqa: PLC0415 - plain actors need none
+
+            self._registry = Registry(self, self._tasks, self._links.timers, self._random, self._deliver_late)
+        return self._registry
 
     @property
     def status(self) -> NodeStatus:
@@ -208,18 +212,18 @@ class ActorNode(Openable):
             via: Nodes to route the invocations through, in order.
         """
         if isinstance(actor_type, str):
-            name, marks, local = actor_type, _NO_MARKS, self._types.get(actor_type)
-            schema = local.schema if isinstance(local, ActorClass) else None
+            name, marks = actor_type, _NO_MARKS
+            typed = None if self._registry is None else self._registry.classes.get(name)
         else:
-            name, marks = actor_type.__name__, marks_of(actor_type)
-            schema = Schema.of(actor_type) if issubclass(actor_type, ActorBase) else None
+            name, marks = name_of(actor_type), marks_of(actor_type)
+            typed = actor_type if is_typed(actor_type) else None
             if marks.reentrant:
                 self._invoker.reentrant.update((name, method) for method in marks.reentrant)
         reference = AddressableReference(name, key_of(key))
         methods = marks.idempotent.union(idempotent) if idempotent else marks.idempotent
-        if schema is None:
+        if typed is None:
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
-        return DurableRef(self._host, schema, reference, timeout=timeout, idempotent=methods, via=via)
+        return self._durable().ref(typed, reference, timeout, methods, tuple(via))
 
     def proxy(self, actor_class: type[Actor], key: Key | str | int | None = None, *, timeout: Timeout = None) -> Actor:
         """Return a typed proxy whose methods invoke the actor on whichever node hosts it."""
@@ -240,9 +244,9 @@ class ActorNode(Openable):
         """
         if idempotency_key is None:
             return self.proxy(actor_class, key, timeout=timeout)
-        ref = self.ref(actor_class, key, timeout=timeout)
-        if not isinstance(ref, DurableRef):
+        if not is_typed(actor_class):
             raise ConfigurationError(f"{actor_class.__name__} is not an Actor, so it cannot store an idempotency key")
+        ref = cast("DurableRef", self.ref(actor_class, key, timeout=timeout))
         ref.use_key(idempotency_key)
         return cast("Actor", ActorProxy(actor_class, ref))
 
@@ -250,14 +254,16 @@ class ActorNode(Openable):
 
     async def open(self) -> Self:
         """Start hosting and invoking actors. Raises :class:`ConfigurationError` if the node is reopened."""
-        self._host.check()
+        if self._registry is not None:
+            self._registry.host.check()
         with opening("an actor node"):
             await self._tasks.open()
             await self.actors.open()
         self._links.start(self._tasks)
         self._invoker.start()
         self._tasks.start_soon(self._deadlocks.run)
-        self._host.start()
+        if self._registry is not None:
+            self._registry.host.start()
         self._unsubscribe = self.directory.subscribe(self._node_changed)
         # The directory may be reused from an earlier node object, and already have departures.
         self._lookup.node_status(self.node_id, self.status)

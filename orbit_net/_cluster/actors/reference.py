@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
@@ -15,8 +15,16 @@ from orbit_net.model import Invocation
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-    from orbit_net._cluster.actors.node import ActorNode
     from orbit_net.model import AddressableReference, NodeId
+
+
+class Sender(Protocol):
+    """The part of :class:`ActorNode` that sends invocations."""
+
+    async def invoke(
+        self, invocation: Invocation, *, timeout: Timeout = None, idempotent: bool = False, via: Sequence[NodeId] = ()
+    ) -> str:
+        """Run an invocation and return its result as JSON."""
 
 
 @set_module("orbit_net.messaging")
@@ -35,7 +43,7 @@ class ActorRef:
 
     def __init__(
         self,
-        node: ActorNode,
+        node: Sender,
         reference: AddressableReference,
         *,
         timeout: Timeout = None,
@@ -74,19 +82,15 @@ class ActorRef:
         ``signature`` is the method's signature. It is used to convert named arguments to positional ones for Orbit-RS
         nodes, which accept only those.
         """
-        try:
-            arguments = write_json(given)
-        except (TypeError, ValueError) as error:
-            raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error
-        value = await self._send(method, arguments, signature)
+        value = await self._send(method, given, signature)
         try:
             return read_json(value)
         except ValueError as error:
             raise DecodeError(f"the return value of {self.reference}.{method} is not JSON: {error}") from None
 
-    def _send(self, method: str, arguments: str, signature: inspect.Signature | None) -> Awaitable[str]:
+    def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> Awaitable[str]:
         return self._node.invoke(
-            Invocation(self.reference, method, arguments, signature=signature),
+            Invocation(self.reference, method, arguments_text(method, given), signature=signature),
             timeout=self.timeout,
             idempotent=method in self.idempotent,
             via=self.via,
@@ -94,6 +98,14 @@ class ActorRef:
 
     def __repr__(self) -> str:
         return f"<ActorRef {self.reference}>"
+
+
+def arguments_text(method: str, given: Any) -> str:
+    """Return the JSON of an invocation's arguments. Raises :class:`ConfigurationError`."""
+    try:
+        return write_json(given)
+    except (TypeError, ValueError) as error:
+        raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error
 
 
 @set_module("orbit_net.messaging")

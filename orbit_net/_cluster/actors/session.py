@@ -11,13 +11,12 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
-from orbit_net._cluster.actors.durable.header import RELEASE, REMIND
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.memory_quota import footprint
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM
 from orbit_net._cluster.actors.wire_message import WireMessage, opened, writer_for
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationReason, InvocationValue, Unicast
 

@@ -16,6 +16,7 @@ from orbit_net._cluster.model.message import (
     MAX_CALLERS,
     MAX_DECLINED,
     MAX_HOPS,
+    ClassifiedFailure,
     DurableInvocation,
     Failure,
     InfoRequest,
@@ -153,7 +154,8 @@ class MessageContentConverter:
             case InvocationValue(value):
                 return MessageContentProto(invocation_response=InvocationResponseProto(value=value))
             case InvocationFailure(description, platform):
-                error = InvocationResponseErrorProto(description=description, platform=platform)
+                classes = content.classes if isinstance(content, ClassifiedFailure) else ""
+                error = InvocationResponseErrorProto(description=description, platform=platform, classes=classes)
                 return MessageContentProto(invocation_response_error=error)
             case Failure(description, full):
                 status = Status.RESOURCE_EXHAUSTED.value if full else 0
@@ -175,6 +177,8 @@ class MessageContentConverter:
             return InvocationValue(message.invocation_response.value)
         failed = message.invocation_response_error
         if failed is not None:
+            if failed.classes:
+                return ClassifiedFailure(failed.description, failed.platform, failed.classes)
             return InvocationFailure(failed.description, failed.platform)
         if message.error is not None:
             return Failure(message.error.description, message.error.status == Status.RESOURCE_EXHAUSTED.value)

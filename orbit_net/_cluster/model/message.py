@@ -95,6 +95,12 @@ class Invocation:
             raise ConfigurationError(f"the invocation of {self.reference} needs a method that is not empty")
 
 
+RELEASE: Final = "_orbit_release"
+"""The method by which the root of a transaction reports its outcome to a participant."""
+REMIND: Final = "_orbit_remind"
+"""The method that fires an actor's earliest reminder if it is due, and returns whether another one is."""
+
+
 @dataclass(frozen=True, slots=True)
 class DurableInvocation(Invocation):
     """An invocation with the header of durable actors. A subclass, so that other invocations do not pay for it."""
@@ -126,6 +132,13 @@ class InvocationFailure:
 
     description: str
     platform: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ClassifiedFailure(InvocationFailure):
+    """The error response for a subclass of ``InvocationFailed``. ``classes`` names it and its bases, nearest first."""
+
+    classes: str = ""
 
 
 InvocationResult: TypeAlias = InvocationValue | InvocationFailure

@@ -16,7 +16,7 @@ from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
-from orbit_net._cluster.actors.durable.actor import is_durable
+from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
 from orbit_net._cluster.node.homes.service import HomesService
@@ -177,9 +177,12 @@ class OrbitNode(Openable):
 
         Raises :class:`ConfigurationError` for a durable actor if the configuration selects no state store.
         """
-        if inspect.isclass(actor_class) and is_durable(actor_class):
-            self._parts.store.check(actor_class)
-            self._has_durable = True
+        if inspect.isclass(actor_class) and is_typed(actor_class):
+            from orbit_net._cluster.actors.durable.schema import is_durable  # noqa: PLC0415 - plain actors need none
+
+            if is_durable(actor_class):
+                self._parts.store.check(actor_class)
+                self._has_durable = True
         self.actors.register(actor_class, name=name, factory=factory)
         self.directory.host(self.actors.actors.addressable_types)
         if self._tasks.opened:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 MAX_WRITES: Final = 32
 """Maximum actors in one commit. At three operations each, it fits etcd's default of 128 per transaction."""
-MAX_COMMIT_BYTES: Final = 1 << 19
+MAX_COMMIT_BYTES: Final = 576 * 1_024
 """Maximum total ``data`` of one commit. With the IDs and in base64, it fits the key space's Raft command of 1 MiB."""
 MAX_ID: Final = 2_048
 """Maximum length of an actor ID, which consists of printable ASCII without spaces."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
 from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.durable.schema import TRANSACTIONAL
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net.errors import ConfigurationError
 
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar as DefaultedTypeVar
 
     from orbit_net._base.validation import Timeout
-    from orbit_net._cluster.actors.durable.activation import DurableActivation
+    from orbit_net._cluster.actors.durable.turn_context import Owner
     from orbit_net.model import AddressableReference, Key
 
     State = DefaultedTypeVar("State", default=None)
@@ -27,8 +28,6 @@ else:
 
 Other = TypeVar("Other")
 Function = TypeVar("Function", bound="Callable[..., Awaitable[Any]]")
-
-TRANSACTIONAL: Final = "__orbit_transactional__"
 
 
 def transactional(function: Function) -> Function:
@@ -60,7 +59,7 @@ class Actor(Generic[State]):
     schema_version: ClassVar[int] = 1
     """Stored with the state. Raise it when old state needs :meth:`upgrade_state`."""
 
-    _orbit_activation: DurableActivation | None = None
+    _orbit_owner: Owner | None = None
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""
@@ -72,7 +71,7 @@ class Actor(Generic[State]):
 
     @property
     def state(self) -> State:
-        """The actor's state, available during its turns and hooks. Change it in place, or assign to it."""
+        """The actor's state. Each turn and hook has an object of its own: change it in place, or assign to it."""
         state: State = _turn(self).state
         return state
 
@@ -83,11 +82,11 @@ class Actor(Generic[State]):
     @property
     def key(self) -> str | int | None:
         """The actor's key; None for a singleton."""
-        return getattr(_activation(self).reference.key, "key", None)
+        return getattr(_owner(self).reference.key, "key", None)
 
     def now(self) -> datetime:
         """Return the time in UTC on the clock of reminders, which is virtual in the ``actor_cluster`` fixture."""
-        return datetime.fromtimestamp(_activation(self).host.clock(), UTC)
+        return datetime.fromtimestamp(_owner(self).host.clock(), UTC)
 
     def actor(
         self,
@@ -98,7 +97,7 @@ class Actor(Generic[State]):
         idempotency_key: str | None = None,
     ) -> Other:
         """Return a typed proxy of another actor; see :meth:`ActorNode.actor`."""
-        return _activation(self).host.node.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+        return _owner(self).host.node.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
 
     def delete_state(self) -> None:
         """Delete the state and all reminders. ``state`` then has its default value."""
@@ -107,7 +106,7 @@ class Actor(Generic[State]):
     def deactivate(self) -> None:
         """Deactivate the actor after this turn. The next invocation activates it again."""
         turn = _turn(self)
-        turn.effects.append(turn.activation.defer_queued)
+        turn.effects.append(turn.owner.deactivate)
 
     def set_reminder(
         self,
@@ -132,8 +131,9 @@ class Actor(Generic[State]):
         if at is not None:
             if after is not None or getattr(at, "tzinfo", None) is None:
                 raise ConfigurationError("'at' must be a datetime with a time zone, and excludes 'after'")
-            after = max(0.0, at.timestamp() - turn.activation.host.clock())
-        turn.set_reminder(_name(name), _method_name(self, method), arguments, *_schedule(after, every))
+            after = max(0.0, at.timestamp() - turn.owner.host.clock())
+        delay, period = _schedule(after, every)
+        turn.set_reminder(_name(name), _method_name(self, method), arguments, delay, period, is_relative=at is None)
 
     def cancel_reminder(self, name: str) -> bool:
         """Cancel a reminder, and return whether it existed."""
@@ -156,18 +156,18 @@ class Actor(Generic[State]):
     def cancel_timer(self, name: str) -> None:
         """Cancel a timer, if it exists."""
         turn = _turn(self)
-        turn.effects.append(lambda: turn.activation.timers.cancel(name))
+        turn.effects.append(lambda: turn.owner.timers.cancel(name))
 
 
-def _activation(actor: Actor[Any]) -> DurableActivation:
+def _owner(actor: Actor[Any]) -> Owner:
     # During the constructor, the instance is not yet attached to its activation.
-    return actor._orbit_activation or _turn(actor).activation  # noqa: SLF001 - this module's class
+    return actor._orbit_owner or _turn(actor).owner  # noqa: SLF001 - this module's class
 
 
 def _turn(actor: Actor[Any]) -> TurnContext:
     turn = calling.get()
-    own = actor._orbit_activation  # noqa: SLF001 - this module's class
-    if not isinstance(turn, TurnContext) or turn.over or own not in (None, turn.activation):
+    own = actor._orbit_owner  # noqa: SLF001 - this module's class
+    if not isinstance(turn, TurnContext) or turn.over or own not in (None, turn.owner):
         raise ConfigurationError(
             f"the state, reminders and timers of {type(actor).__name__} are available only during its own turns; "
             "call it through a proxy, and use a timer for background work"
@@ -197,24 +197,3 @@ def _schedule(after: float | timedelta | None, every: float | timedelta | None) 
     if period is None:
         raise ConfigurationError("a timer or reminder needs a time: pass 'after' or 'every'")
     return period, period
-
-
-def state_type_of(actor_class: type) -> Any:
-    """Return the ``State`` of an :class:`Actor` subclass, through generic base classes; None if it has none."""
-    for base in vars(actor_class).get("__orig_bases__", actor_class.__bases__):
-        origin = get_origin(base) or base
-        if isinstance(origin, type) and issubclass(origin, Actor):
-            found = State if origin is Actor else state_type_of(origin)
-            if isinstance(found, TypeVar):
-                found = dict(zip(origin.__parameters__, get_args(base), strict=False)).get(found)  # type: ignore[attr-defined]
-            if found not in (None, type(None)):
-                return found
-    return None
-
-
-def is_durable(actor_class: type) -> bool:
-    """Return whether a class needs a state store: it is an :class:`Actor` with state or with transactions."""
-    return issubclass(actor_class, Actor) and (
-        state_type_of(actor_class) is not None
-        or any(getattr(getattr(actor_class, name, None), TRANSACTIONAL, False) for name in dir(actor_class))
-    )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 import anyio
 
 from orbit_net._base.aio.tasks import Openable
+from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net._cluster.state.memory import MemoryStore
@@ -54,11 +55,11 @@ class ActorCluster(Openable):
         self._node = self._new_node()
 
     def _new_node(self) -> ActorNode:
-        types = NodeCapabilities(tuple(one.__name__ for one in self._classes))
+        types = NodeCapabilities(tuple(map(name_of, self._classes)))
         info = NodeInfo(NodeId("test"), "127.0.0.1", 1, types)
         directory = StaticNodeResolver([info], local=info.id)
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
-        host = node._host  # noqa: SLF001 - internal to this package
+        host = node._durable().host  # noqa: SLF001 - internal to this package
         host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
         for actor_class in self._classes:
             node.register(actor_class, factory=self._factories.get(actor_class))

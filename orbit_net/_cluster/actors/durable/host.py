@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from secrets import token_urlsafe
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 import anyio
 
@@ -16,10 +16,10 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
 from orbit_net._cluster.actors.durable.document import reference_of
-from orbit_net._cluster.actors.durable.header import RELEASE
-from orbit_net._cluster.actors.durable.reminders import ReminderPoller
+from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.actors.reference import Sender
+from orbit_net._cluster.model.message import RELEASE, DurableInvocation
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
@@ -27,16 +27,41 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._base.validation import Timeout
     from orbit_net._cluster.actors.durable.transaction import Transaction
-    from orbit_net._cluster.actors.node import ActorNode
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.state.store import StateStore
     from orbit_net._rpc.transport.timers import Timers
-    from orbit_net.model import AddressableReference, Invocation
+    from orbit_net.model import AddressableReference, Invocation, Key, NodeStatus
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _RELEASE_TIMEOUT: Final = 2.0
+
+
+Other = TypeVar("Other")
+
+
+class HostNode(Sender, Protocol):
+    """The part of :class:`ActorNode` that durable actors use."""
+
+    settings: LinkSettings
+    store: StateStore | None
+
+    @property
+    def status(self) -> NodeStatus:
+        """The node's status."""
+
+    def actor(
+        self,
+        actor_class: type[Other],
+        key: Key | str | int | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Other:
+        """Return a typed proxy."""
 
 
 class _Callback(NamedTuple):
@@ -48,12 +73,11 @@ class Host:
 
     def __init__(
         self,
-        node: ActorNode,
+        node: HostNode,
         tasks: TaskOwner,
         timers: Timers,
         random: Random,
         redeliver: Callable[[Invocation, ReplyTo], None],
-        reentrant: set[tuple[str, str]],
     ) -> None:
         self.node = node
         self.random = random
@@ -61,8 +85,6 @@ class Host:
         self.clock: Callable[[], float] = time.time
         """Returns seconds since the epoch."""
         self.durable_types: set[str] = set()
-        self.reentrant = reentrant
-        """The known re-entrant methods, as actor type and method name."""
         self.reminders = ReminderPoller(self)
         self._tasks = tasks
         self.timers = timers

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from orbit_net._cluster.actors.chain import calling
+from orbit_net._cluster.actors.durable import tags
+from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting, within
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
-from orbit_net._cluster.actors.durable.values import Mismatch, within
-from orbit_net._cluster.actors.reference import ActorRef
+from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import SETTLED, STALE
 from orbit_net._cluster.model.message import DurableInvocation
 from orbit_net._rpc.deadline import inherited_deadline
@@ -25,6 +26,7 @@ from orbit_net.errors import (
     SaveFailed,
     SaveInDoubt,
 )
+from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
     import inspect
@@ -59,40 +61,59 @@ class DurableRef(ActorRef):
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
     ) -> Any:
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
-        if signature is None:
-            return await super().carry(method, given)
-        schema = self._schema.method(method)
-        try:
-            given = schema.encode((), given)[1] if isinstance(given, dict) else schema.encode(given, {})[0]
-        except Mismatch as error:
-            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
         value = await super().carry(method, given, signature)
+        if signature is None:
+            return value
         try:
-            return within("result", schema.result.decode, value)
+            return self._schema.method(method).decode_result(value)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 
-    async def _send(self, method: str, arguments: str, signature: inspect.Signature | None) -> str:
-        host, reference, turn, header = self._host, self.reference, calling.get(), None
-        if isinstance(turn, TurnContext) and not turn.over:
+    def _encoded(self, method: str, given: Any, turn: TurnContext | None) -> tuple[Any, str]:
+        """Return the JSON value of typed arguments, and the ``tags`` of their header."""
+        schema, before = self._schema.method(method), tags.latest[0]
+        is_named = isinstance(given, dict)
+        arguments = ((), given) if is_named else (given, {})
+        try:
+            if turn is None or turn.unknown is None:
+                given = schema.encode(*arguments)[is_named]
+            else:
+                given = visiting(turn.unknown, schema.encode, *arguments)[is_named]
+            if tags.latest[0] is not before and (tree := within("", tags.tags_of, given)) is not None:
+                return given, arguments_text(method, tree)
+        except Mismatch as error:
+            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
+        return given, "null" if schema.has_classes else ""
+
+    async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
+        host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
+        turn = caller if isinstance(caller, TurnContext) and not caller.over else None
+        if signature is not None:
+            given, tagged = self._encoded(method, given, turn)
+        arguments = arguments_text(method, given)
+        if turn is not None:
             if turn.transaction is not None:
-                return await self._join(turn.transaction, method, arguments, signature)
+                return await self._join(turn.transaction, method, arguments, signature, tagged)
             if not self._key:
                 header = turn.derived_header(reference, method)
         if not self._schema.stateful or (method in self.idempotent and not self._key):
-            return await super()._send(method, arguments, signature)
+            invocation = Invocation(reference, method, arguments, signature=signature)
+            if tagged:
+                invocation = DurableInvocation.of(invocation, Header(tags=tagged).text())
+            idempotent = method in self.idempotent
+            return await self._node.invoke(invocation, timeout=self.timeout, idempotent=idempotent, via=self.via)
         if header is not None:
-            return await self._retried(method, arguments, signature, header)
+            return await self._retried(method, arguments, signature, header._replace(tags=tagged) if tagged else header)
         index, slot, sequence = host.take_slot(reference)
         try:
-            header = Header(slot, sequence, host.now(), key=self._key)
+            header = Header(slot, sequence, host.now(), key=self._key, tags=tagged)
             return await self._retried(method, arguments, signature, header)
         finally:
             host.free_slot(reference, index)
 
     async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        node, timeout, started, attempts = self._node, self.timeout, self._host.timers.now(), 0
+        node, timeout, started, attempts = self._host.node, self.timeout, self._host.timers.now(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         while True:
             invocation = DurableInvocation(self.reference, method, arguments, signature=signature, header=header.text())
@@ -116,10 +137,10 @@ class DurableRef(ActorRef):
             header = header._replace(repeated=True)
 
     async def _join(
-        self, transaction: Transaction, method: str, arguments: str, signature: inspect.Signature | None
+        self, transaction: Transaction, method: str, arguments: str, signature: inspect.Signature | None, tagged: str
     ) -> str:
         """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
-        header = transaction.header._replace(key=self._key) if self._key else transaction.header
+        header = transaction.header._replace(key=self._key, tags=tagged) if self._key or tagged else transaction.header
         reference = self.reference
         invocation = DurableInvocation(reference, method, arguments, signature=signature, header=header.text())
         transaction.calls += 1

@@ -1,127 +1,94 @@
-"""Finds the actors with due reminders in the store's index, and invokes them."""
+"""The schedule of a stored reminder. No I/O; all times are milliseconds since the epoch."""
 
 from __future__ import annotations
 
-import logging
-from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import anyio
-
-from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
-from orbit_net._cluster.actors.durable.document import reference_of
-from orbit_net._cluster.actors.durable.header import REMIND
-from orbit_net.errors import OrbitError
-from orbit_net.model import Invocation, NodeStatus
+from orbit_net._cluster.actors.durable.conversion import within
+from orbit_net._cluster.actors.durable.values import Converters
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net._cluster.state.store import Due, StateStore
-    from orbit_net.model import AddressableReference
+    from collections.abc import Mapping
 
-_log: Final = logging.getLogger("orbit_net.messaging")
-
-_PAGE: Final = 256
-_CONCURRENT: Final = 256
-"""Maximum actors that one node wakes at a time."""
-_GAP: Final = 0.01
-"""Minimum seconds between two reads of the index."""
-_RETRY: Final = 5.0
-"""Seconds until an actor that could not be invoked is tried again."""
+CLOCK_STEP: Final = 10_000
+"""A reminder that was scheduled further than this in the future was scheduled by a clock that has since gone back."""
+_MAX_BACKOFF: Final = 300
+"""Maximum seconds before a failed reminder is attempted again."""
 
 
-class ReminderPoller:
-    """Reads only the index entries that are due before the next poll, so pending reminders cost nothing.
+class Reminder(NamedTuple):
+    """A stored reminder.
 
-    Every node polls for the types that it hosts, which needs no leader. The actor decides from its own record whether a
-    reminder is due, so a duplicate invocation does nothing.
+    Attributes:
+        method: The name of the actor's method.
+        arguments: Its arguments, as JSON values.
+        due: The next time in its schedule.
+        every: Its period, or None.
+        failures: The failed attempts since ``due``.
+        retry: The time of the next attempt, if that is not ``due``.
+        since: The time on the clock from which ``due`` or ``retry`` was computed; None for a fixed time.
+        tags: The tags of the arguments.
     """
 
-    def __init__(self, host: Host) -> None:
-        self.interval = 1.0
-        """Seconds between two polls. Reminders that this node saves need none: see :meth:`expect`."""
-        self._host = host
-        self._next = inf
-        """The time of the next poll of the index, on the event loop's clock."""
-        self._sooner = Signal()
-        self._finished = Signal()
-        self._waking: dict[str, bool] = {}
-        """The actors being invoked, and whether a poll has skipped them for that reason."""
-        self._failed: dict[str, float] = {}
-        self._gate = LogRateLimiter(OUTAGE)
+    method: str
+    arguments: list[Any]
+    due: int
+    every: int | None = None
+    failures: int = 0
+    retry: int | None = None
+    since: int | None = None
+    tags: Any = None
 
-    def expect(self, due: int) -> None:
-        """Read the index no later than ``due``, in milliseconds since the epoch."""
-        self._poll_in(due / 1_000 - self._host.clock())
+    @property
+    def next_attempt(self) -> int:
+        """The next firing time."""
+        return self.due if self.retry is None else self.retry
 
-    def _poll_in(self, delay: float) -> None:
-        when = anyio.current_time() + delay
-        if when < self._next:
-            self._next = when
-            self._sooner.set()
+    def fields(self) -> dict[str, Any]:
+        """Return the JSON object."""
+        return {name: one for name, one in self._asdict().items() if one is not None or name not in _OPTIONAL}
 
-    async def run(self, store: StateStore) -> None:
-        """Poll until cancelled."""
-        while True:
-            now = anyio.current_time()
-            self._next = now + self.interval
-            self._failed = {actor: retry for actor, retry in self._failed.items() if retry > now}
-            try:
-                await self._poll(store)
-            except Exception as error:  # noqa: BLE001 - the store may be a user's
-                self._warn("the reminder index", error)
-            await anyio.sleep(_GAP)
-            while anyio.current_time() < self._next:
-                with anyio.CancelScope(deadline=self._next):
-                    await self._sooner.wait()
+    def fired(self, now: int) -> Reminder | None:
+        """Return the reminder for its next period, or None. Missed periods are skipped."""
+        if self.every is None:
+            return None
+        due = self.due + ((now - self.due) // self.every + 1) * self.every
+        return self._replace(due=due, failures=0, retry=None, since=now)
 
-    async def _poll(self, store: StateStore) -> None:
-        host = self._host
-        until = int((host.clock() + self.interval) * 1_000)
-        after: Due | None = None
-        while host.node.status is NodeStatus.ACTIVE:
-            page = await store.due(until, after=after, limit=_PAGE)
-            for after in page:
-                if after.due > host.now():
-                    self.expect(after.due)
-                    return
-                await self._start(after.actor)
-            if len(page) < _PAGE:
-                return
+    def backoff(self) -> float:
+        """Return the seconds until the attempt after a failure."""
+        return float(min(2 ** min(self.failures, 10), _MAX_BACKOFF))
 
-    async def _start(self, actor: str) -> None:
-        if actor in self._waking:
-            self._waking[actor] = True
-            return
-        if actor in self._failed:
-            self._poll_in(self._failed[actor] - anyio.current_time())
-            return
-        try:
-            reference = reference_of(actor)
-        except ValueError as error:
-            self._warn(actor, error)
-            return
-        if reference.addressable_type in self._host.durable_types:
-            while len(self._waking) >= _CONCURRENT:
-                await self._finished.wait()
-            self._waking[actor] = False
-            self._host.start_soon(self._wake, actor, reference)
+    def postponed(self, seconds: float, now: int, *, failed: bool) -> Reminder:
+        """Return the reminder for another attempt."""
+        return self._replace(failures=self.failures + failed, retry=now + int(seconds * 1_000), since=now)
 
-    async def _wake(self, actor: str, reference: AddressableReference) -> None:
-        try:
-            while await self._host.node.invoke(Invocation(reference, REMIND, "[]"), idempotent=True) == "true":
-                pass
-        except OrbitError as error:
-            self._failed[actor] = anyio.current_time() + _RETRY
-            self._poll_in(_RETRY)
-            self._warn(actor, error)
-        finally:
-            if self._waking.pop(actor):
-                self._poll_in(10 * _GAP)
-            self._finished.set()
+    def corrected(self, now: int) -> Reminder:
+        """Return the reminder for a clock that may have been set back.
 
-    def _warn(self, where: str, error: Exception) -> None:
-        if self._host.node.status is NodeStatus.ACTIVE:
-            level = self._gate.level(anyio.current_time())
-            _log.log(level, "failed to deliver reminders, retrying: %s: %s", where, error)
+        It then continues in its period. ``due`` stays, because it is right again if this clock is the wrong one.
+        """
+        if self.since is None:
+            return self
+        if self.since <= now + CLOCK_STEP:
+            is_early = self.retry is not None and self.retry < self.since
+            return self._replace(retry=None) if is_early else self
+        if self.retry is not None and self.retry >= self.since:  # it has failed
+            return self._replace(retry=now, since=now)
+        if self.retry is None and self.every is not None:
+            delay = self.due - self.since
+            retry = now + (delay if delay > self.every else (self.due - now) % self.every)
+            return self._replace(retry=retry) if retry < self.since else self
+        return self
+
+
+_OPTIONAL: Final = ("since", "tags")
+_read: Final = Converters().of(Reminder).decode
+
+
+def read_reminders(document: Mapping[str, Any]) -> dict[str, Reminder]:
+    """Return the reminders of a parsed record. Raises :class:`Mismatch`, or another error if it has the wrong form."""
+    return {
+        name: within("reminders", _read, [one.get(key) if key in _OPTIONAL else one[key] for key in Reminder._fields])
+        for name, one in document.get("reminders", {}).items()
+    }

@@ -4,37 +4,31 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import json
-from hashlib import blake2b
+from contextlib import suppress
 from inspect import Parameter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
 
-from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters
-from orbit_net._cluster.actors.durable.actor import TRANSACTIONAL, state_type_of
-from orbit_net._cluster.actors.durable.values import (
-    Converter,
-    Converters,
-    Mismatch,
-    hints_of,
-    is_message,
-    stored_json,
-    within,
-)
+from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
+from orbit_net._cluster.actors.durable.classes import is_message
+from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.state import StateCodec
+from orbit_net._cluster.actors.durable.values import Converters, hints_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from orbit_net._cluster.actors.durable.actor import Actor
+    from orbit_net._cluster.actors.durable.state import StoredState
 
+TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
 
 
 class MethodSchema:
     """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`."""
 
-    def __init__(self, function: Callable[..., Any], parameters: MethodParameters) -> None:
+    def __init__(self, name: str, function: Callable[..., Any], parameters: MethodParameters) -> None:
+        self.name = name
         self.parameters = parameters
         self.transactional: bool = getattr(function, TRANSACTIONAL, False)
         if self.transactional and getattr(function, REENTRANT, False):
@@ -51,6 +45,7 @@ class MethodSchema:
         self._named: dict[str, Converter] = {}
         self._more_placed = "", strict.of(Any)
         self._more_named = strict.of(Any)
+        self._defaults: dict[str, Any] = {}
         for parameter in list(parameters.signature.parameters.values())[1:]:
             name = parameter.name
             if parameter.kind is Parameter.VAR_POSITIONAL:
@@ -59,9 +54,30 @@ class MethodSchema:
                 self._more_named = converter(name)
             else:
                 self._named[name] = converter(name)
+                if parameter.default is not parameter.empty:
+                    self._defaults[name] = parameter.default
                 if parameter.kind is not Parameter.KEYWORD_ONLY:
                     self._placed.append((name, self._named[name]))
-        self.result = converter("return", Converters(lenient=True))  # a newer node may return more fields
+        self.positional_names = [name for name, _ in self._placed]
+        self.has_defaults = bool(self._defaults)
+        self.has_classes = strict.has_classes
+        """Whether an argument has a class, which may gain fields."""
+        self.encode_result, self._decode_result, *_ = converter("return")
+
+    def decode_result(self, value: Any) -> Any:
+        """Convert the JSON of a result. A newer node may return more fields, which are ignored."""
+        try:
+            return within("result", self._decode_result, value)
+        except Mismatch:
+            return visiting(IGNORE_UNKNOWN, within, "result", self._decode_result, value)
+
+    def defaults(self) -> dict[str, Any]:
+        """Return the JSON of the parameters' default values."""
+        found = {}
+        for name, default in self._defaults.items():
+            with suppress(Mismatch):  # such as None for an int
+                found[name] = self._named[name].encode(default)
+        return found
 
     def encode(self, positional: Sequence[Any], named: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Convert arguments that fit the signature to JSON values."""
@@ -77,28 +93,23 @@ class MethodSchema:
         placed = []
         for index, value in enumerate(positional):
             name, converter = self._placed[index] if index < len(self._placed) else self._more_placed
-            placed.append(within(name, converter[direction], value))
+            placed.append(value if type(value) is converter.plain else within(name, converter[:2][direction], value))
         if not named:
             return placed, {}
         more = self._more_named
-        return placed, {name: within(name, self._named.get(name, more)[direction], one) for name, one in named.items()}
-
-    def fingerprint(self, method: str, positional: Sequence[Any], named: Mapping[str, Any]) -> str:
-        """Return a digest of a call that does not depend on whether its arguments are positional or named."""
-        placed, given = self.encode(positional, named)
-        given.update(zip((name for name, _ in self._placed), placed, strict=False))
-        text = json.dumps([method, given, placed[len(self._placed) :]], sort_keys=True)
-        return blake2b(text.encode(), digest_size=8).hexdigest()
+        return placed, {
+            name: within(name, self._named.get(name, more)[:2][direction], one) for name, one in named.items()
+        }
 
 
 class Schema:
     """The state and methods of one class. Raises :class:`ConfigurationError` for an unsupported state type."""
 
-    def __init__(self, actor_class: type[Actor[Any]]) -> None:
+    def __init__(self, actor_class: Any) -> None:
         self.actor_class = actor_class
-        self.state_type = kind = state_type_of(actor_class)
+        kind = state_type_of(actor_class)
         self.stateful = kind is not None
-        self.version = actor_class.schema_version
+        self.version: int = actor_class.schema_version
         self._methods: dict[str, MethodSchema] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
@@ -106,16 +117,14 @@ class Schema:
         if self.stateful and not (is_message(kind) or (isinstance(kind, type) and dataclasses.is_dataclass(kind))):
             raise ConfigurationError(f"the state of {name} is {kind!r}; it must be a dataclass or a protobuf message")
         try:
-            self._state = Converters().of(kind)
-            if self.stateful:
-                self.write_state(kind())
+            self.state = StateCodec(kind or type(None), name)
         except (ConfigurationError, Mismatch) as error:
             raise ConfigurationError(f"the state of {name}: {error}") from None
         except TypeError as error:
             raise ConfigurationError(f"the state of {name} needs a default for each field: {error}") from None
 
     @classmethod
-    def of(cls, actor_class: type[Actor[Any]]) -> Schema:
+    def of(cls, actor_class: type) -> Schema:
         """Return the schema of a class, which is cached on the class."""
         schema: Schema | None = vars(actor_class).get(_CACHED)
         if schema is None:
@@ -131,21 +140,36 @@ class Schema:
             parameters = MethodParameters.of(function)
             if function is None or parameters is None:
                 raise ConfigurationError(f"{self.actor_class.__name__} has no async method {name!r}")
-            found = self._methods[name] = MethodSchema(function, parameters)
+            found = self._methods[name] = MethodSchema(name, function, parameters)
         return found
 
-    def write_state(self, state: Any) -> str:
-        """Return a state as JSON text. Raises :class:`Mismatch`."""
-        return stored_json(within("state", self._state.encode, state))
-
-    def read_state(self, text: str) -> Any:
-        """Return a new state object from the text of :meth:`write_state`."""
-        return within("state", self._state.decode, read_json(text))
-
-    def upgraded(self, data: Any, version: int) -> str:
+    def upgraded(self, data: Any, version: int) -> StoredState:
         """Return stored state as text of the current schema. Raises :class:`Mismatch`, or the upgrade hook's error."""
         if version > self.version:
             raise Mismatch(f"it has schema version {version}, and this node's class has only {self.version}")
         for step in range(version, self.version):
             data = self.actor_class.upgrade_state(data, step)
-        return self.write_state(within("state", self._state.decode, data))
+        return self.state.completed(data)
+
+
+def state_type_of(actor_class: type) -> Any:
+    """Return the ``State`` of an :class:`Actor` subclass, through generic base classes; None if it has none."""
+    for base in vars(actor_class).get("__orig_bases__", actor_class.__bases__):
+        origin: Any = get_origin(base) or base
+        if isinstance(origin, type) and is_typed(origin):
+            is_root = not any(map(is_typed, origin.__bases__))
+            parameters: Any = getattr(origin, "__parameters__", ())
+            found = parameters[0] if is_root else state_type_of(origin)
+            if isinstance(found, TypeVar):
+                found = dict(zip(parameters, get_args(base), strict=False)).get(found)
+            if found not in (None, type(None)):
+                return found
+    return None
+
+
+def is_durable(actor_class: type) -> bool:
+    """Return whether a class needs a state store: it is an :class:`Actor` with state or with transactions."""
+    return is_typed(actor_class) and (
+        state_type_of(actor_class) is not None
+        or any(getattr(getattr(actor_class, name, None), TRANSACTIONAL, False) for name in dir(actor_class))
+    )

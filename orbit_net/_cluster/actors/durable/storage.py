@@ -8,12 +8,15 @@ by the version that it read, so it cannot succeed after our write. Activating an
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.actors.durable.document import Snapshot, id_of, read_document
+from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
+from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, id_of, parse_record, read_document
+from orbit_net._cluster.actors.durable.state import Defaults
 from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
-from orbit_net._cluster.actors.durable.values import Mismatch
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced, Write
@@ -25,12 +28,15 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.host import Host
     from orbit_net._cluster.actors.durable.schema import Schema
     from orbit_net._cluster.actors.durable.transaction import Transaction
+    from orbit_net._cluster.state.store import Record
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, InvocationFailure
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _ABSENT: Final = Snapshot()
+_MAX_STATE: Final = 512 * 1_024
+"""Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
 
 
 class Storage:
@@ -86,13 +92,11 @@ class Storage:
         reference = self._reference
         if len(self.actor) > MAX_ID:
             return refusal(f"the actor's type and key take {len(self.actor)} bytes in the store; the limit is {MAX_ID}")
-        try:
-            record = await self._host.store.load(self.actor)
-        except Exception as error:  # noqa: BLE001 - the store may be a user's
-            self._host.log_store_failure("load", reference, _text(error))
-            return Failure(f"failed to load the state of {reference}: {_text(error)}")
+        record = await self._read(self.actor)
         if record is None:
             return _ABSENT
+        if isinstance(record, Failure):
+            return record
         if self._claim is not None and record.fence > self._claim.fence:
             self.broken = True
             reason = f"it was saved with fencing token {record.fence}, and this activation has {self._claim.fence}"
@@ -101,12 +105,24 @@ class Storage:
         if record.version == self.snapshot.version:
             return self.snapshot
         try:
-            return Snapshot(record.version, record.fence, read_document(record.data, self._schema))
+            stored = parse_record(record.data)
+            if stored["format"] == ARCHIVED:
+                if isinstance(archive := await self._read(archive_of(self.actor)), Failure):
+                    return archive
+                stored = with_archive(stored, archive)
+            return Snapshot(record.version, record.fence, read_document(stored, self._schema))
         except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
             self.broken = True
             _log.error("the stored state of %s cannot be read", reference, exc_info=True)
             cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {type(error).__name__}"
             return refusal(f"the stored state of {reference} cannot be read, and is left as it is: {cause}")
+
+    async def _read(self, name: str) -> Record | Failure | None:
+        try:
+            return await self._host.store.load(name)
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            self._host.log_store_failure("load", self._reference, _text(error))
+            return Failure(f"failed to load the state of {self._reference}: {_text(error)}")
 
     def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
@@ -125,9 +141,22 @@ class Storage:
     def adopt(self, document: Document, version: int) -> None:
         """Record that the store has committed this activation's write."""
         fence = self.snapshot.fence if self._claim is None else self._claim.fence
+        if document.state is not None and document.state.defaults is not Defaults.NONE:
+            document = document._replace(state=document.state._replace(defaults=Defaults.NONE))
         self.snapshot, self.trusted = Snapshot(version, fence, document), True
         if document.reminders:
             self._host.reminders.expect(document.due or 0)
+            since = (one.since or 0 for one in document.reminders.values() if one.retry is None or one.failures)
+            self._host.reminders.scheduled(max(since, default=0))
+
+    async def shrink(self, transaction: Transaction) -> None:
+        """Take receipts out of the entries that a participant passes on, if they exceed a commit and so a message."""
+        entries = transaction.entries
+        if sum(len(entry.data or "") for entry in entries.values()) > MAX_COMMIT_BYTES:
+            with suppress(Exception):  # the root tries again, and reports the error
+                for write in await fitted(self._host.store, [entry.write() for entry in entries.values()]):
+                    if write.data is not None:
+                        entries[write.actor] = entries[write.actor]._replace(data=write.data.decode())
 
     async def save(self, document: Document | None, transaction: Transaction | None = None) -> InvocationFailure | None:
         """Commit a new document, if any, together with a transaction's entries. Return the failure, if any."""
@@ -147,9 +176,39 @@ class Storage:
             size = sum(len(write.data or b"") for write in writes)
         if len(writes) > MAX_WRITES:
             return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
-        if size > MAX_COMMIT_BYTES:
-            return refusal(f"nothing was saved: the state takes {size} bytes; the limit is {MAX_COMMIT_BYTES}")
+        if size > _MAX_STATE:
+            try:
+                writes = await self._fitted(writes, size)
+            except Mismatch as error:
+                return refusal(f"nothing was saved: {error}")
+            except Exception as error:  # noqa: BLE001 - the store may be a user's
+                return self._rejected(
+                    error if isinstance(error, CommitFailed) else CommitFailed(_text(error)), writes, transaction
+                )
         return await self._commit(writes, document, transaction)
+
+    async def _fitted(self, writes: list[Write], size: int) -> list[Write]:
+        """Return large writes in a form that fits a commit. Raises :class:`Mismatch`, and the errors of the store."""
+        if (state := sum(state_size(write.data) for write in writes if write.data is not None)) > _MAX_STATE:
+            raise Mismatch(f"the state and reminders take {state} bytes; the limit is {_MAX_STATE}")
+        if size > MAX_COMMIT_BYTES:
+            writes = await fitted(self._host.store, writes)
+            if (size := sum(len(write.data or b"") for write in writes)) > MAX_COMMIT_BYTES:
+                raise Mismatch(f"the state with its type tags takes {size} bytes; the limit is {MAX_COMMIT_BYTES}")
+        return writes
+
+    def _rejected(self, error: CommitFailed, writes: list[Write], transaction: Transaction | None) -> InvocationFailure:
+        """Return the response for writes that were certainly not applied."""
+        if not isinstance(error, (Conflict, Fenced)):
+            if transaction is not None:
+                transaction.outcomes = {}
+            return self._failed(f"the state was not saved: {error}", SAVE_FAILED)
+        if transaction is None:
+            return self._failed(f"the state was not saved, because another writer has changed it: {error}", STALE)
+        # Any of its actors may be the stale one, so all read their records again.
+        self.distrust()
+        transaction.outcomes = {write.actor: UNKNOWN for write in writes}
+        return refusal(f"the transaction was aborted: {error}", CONFLICT)
 
     async def _commit(
         self, writes: list[Write], document: Document | None, transaction: Transaction | None
@@ -166,16 +225,9 @@ class Storage:
             if transaction is not None:
                 transaction.committed({write.actor: one for write, one in zip(writes, versions, strict=True)})
             version, outcome = versions[len(writes) - 1], "saved"
-        except (Conflict, Fenced) as error:
-            outcome = "fenced" if isinstance(error, Fenced) else "conflict"
-            if transaction is not None:  # any of its actors may be the stale one, so all read their records again
-                return refusal(f"the transaction was aborted: {error}", CONFLICT)
-            return self._failed(f"the state was not saved, because another writer has changed it: {error}", STALE)
         except CommitFailed as error:
-            outcome = "failed"
-            if transaction is not None:
-                transaction.outcomes = {}
-            return self._failed(f"the state was not saved: {error}", SAVE_FAILED)
+            outcome = "fenced" if isinstance(error, Fenced) else "conflict" if isinstance(error, Conflict) else "failed"
+            return self._rejected(error, writes, transaction)
         except Exception as error:  # noqa: BLE001 - the store may be a user's
             return self._failed(f"the state may or may not have been saved: {_text(error)}", SAVE_IN_DOUBT)
         finally:

@@ -7,14 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.actors.mailbox import Turn
 from orbit_net._cluster.actors.reply_to import CONFLICT
-from orbit_net.model import Failure, Invocation
+from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net.model import Failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net._cluster.actors.durable.activation import DurableActivation
+    from orbit_net._cluster.actors.durable.header import Header
     from orbit_net._cluster.actors.durable.host import Host
-    from orbit_net.model import Content, NodeId
+    from orbit_net.model import AddressableReference, Content, Invocation, NodeId
 
 _RETRY: Final = 0.25
 """Seconds until a tick is repeated that could not start, or whose transaction met a conflict."""
@@ -45,7 +46,7 @@ class Tick:
 
     def schedule(self, delay: float) -> None:
         """Queue a turn after ``delay`` seconds."""
-        self._cancel = self._host.call_later(delay, lambda: self._queue(Turn(self.invocation, self)))
+        self._cancel = self._host.call_later(delay, lambda: self._queue(Turn(self.invocation, self, background=True)))
 
     def cancel(self) -> None:
         """Stop the timer. A tick that is already queued is skipped."""
@@ -67,21 +68,22 @@ class Tick:
 
 
 class ActorTimers:
-    """An activation's timers, by name."""
+    """An activation's timers, by name. ``queue`` adds a turn to its mailbox."""
 
-    __slots__ = ("_activation", "_ticks")
+    __slots__ = ("_host", "_queue", "_reference", "_ticks")
 
-    def __init__(self, activation: DurableActivation) -> None:
-        self._activation: DurableActivation | None = activation
+    def __init__(self, host: Host, reference: AddressableReference, queue: Callable[[Turn], None]) -> None:
+        self._host = host
+        self._reference = reference
+        self._queue: Callable[[Turn], None] | None = queue
         self._ticks: dict[str, Tick] = {}
 
-    def start(self, name: str, method: str, arguments: str, after: float, every: float | None) -> None:
+    def start(self, name: str, method: str, arguments: str, header: Header, after: float, every: float | None) -> None:
         """Start or replace a timer."""
         self.cancel(name)
-        activation = self._activation
-        if activation is not None:
-            invocation = Invocation(activation.reference, method, arguments)
-            tick = Tick(activation.host, invocation, every, activation.add, lambda: self.cancel(name))
+        if self._queue is not None:
+            invocation = DurableInvocation(self._reference, method, arguments, header=header.text())
+            tick = Tick(self._host, invocation, every, self._queue, lambda: self.cancel(name))
             self._ticks[name] = tick
             tick.schedule(after)
 
@@ -93,6 +95,6 @@ class ActorTimers:
 
     def close(self) -> None:
         """Stop all timers, and start no more."""
-        self._activation = None
+        self._queue = None
         for name in list(self._ticks):
             self.cancel(name)

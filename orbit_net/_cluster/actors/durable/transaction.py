@@ -7,7 +7,6 @@ serializable. The locks only prevent conflicts, so a lock may expire at any time
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
@@ -18,9 +17,6 @@ from orbit_net._cluster.state.store import Write
 from orbit_net.model import InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from orbit_net._cluster.actors.durable.document import Document
     from orbit_net._cluster.actors.durable.header import Header
 
 NOT_COMMITTED: Final = -2
@@ -111,15 +107,3 @@ class Transaction:
         if self.failure is None or (isinstance(result, InvocationFailure) and self.failure.platform == ABORTED):
             return result
         return self.failure
-
-
-@dataclass(slots=True)
-class Lock:
-    """A participant's tentative changes. Until it is released or expires, the actor runs only that transaction."""
-
-    transaction: str
-    token: str
-    document: Document
-    written: bool = False
-    turns: int = 0
-    effects: list[Callable[[], None]] = field(default_factory=list)

@@ -5,77 +5,123 @@ from __future__ import annotations
 from functools import partial
 from hashlib import blake2b
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.chain import WaitChain
-from orbit_net._cluster.actors.durable.document import Document, Reminder, id_of
+from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
+from orbit_net._cluster.actors.durable.document import Document, id_of
+from orbit_net._cluster.actors.durable.fingerprint import Fingerprint
 from orbit_net._cluster.actors.durable.header import NO_HEADER, Header
-from orbit_net._cluster.actors.durable.values import Mismatch, stored_json
+from orbit_net._cluster.actors.durable.reminders import Reminder
+from orbit_net._cluster.actors.durable.state import WorkingState, stored_json
+from orbit_net._cluster.actors.durable.tags import tags_of, with_tags
+from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from orbit_net._cluster.actors.chain import WaitingTurn
-    from orbit_net._cluster.actors.durable.activation import DurableActivation
+    from orbit_net._cluster.actors.durable.host import Host
+    from orbit_net._cluster.actors.durable.schema import MethodSchema, Schema
+    from orbit_net._cluster.actors.durable.timers import ActorTimers
     from orbit_net._cluster.actors.durable.transaction import Transaction
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference
 
-_UNREAD: Final[Any] = object()
 _MAX_MILLISECONDS: Final = 1 << 60
+
+
+class Owner(Protocol):
+    """The activation that an instance of ``Actor`` and its turns belong to."""
+
+    reference: AddressableReference
+    host: Host
+    schema: Schema
+    timers: ActorTimers
+
+    def deactivate(self) -> None:
+        """End the activation after the running turn."""
 
 
 class TurnContext(WaitChain):
     """A turn works on its own state object, so dropping the context undoes the turn."""
 
-    __slots__ = ("_calls", "_state", "_text", "activation", "document", "effects", "header", "transaction")
+    __slots__ = ("_calls", "_state", "document", "effects", "fingerprint", "header", "owner", "transaction", "unknown")
 
     def __init__(
         self,
-        activation: DurableActivation,
+        owner: Owner,
         asked: Iterable[WaitingTurn],
         claim: ActorClaim | None,
         document: Document,
         header: Header = NO_HEADER,
     ) -> None:
-        super().__init__(activation.reference, asked, claim)
-        self.activation = activation
+        super().__init__(owner.reference, asked, claim)
+        self.owner = owner
         self.document = document
         """With the turn's changes, except those to the state object."""
         self.header = header
+        self.fingerprint: Fingerprint | None = None
+        """That of a call with an idempotency key."""
         self.transaction: Transaction | None = None
         self.effects: list[Callable[[], None]] = []
         """Run once the turn is saved."""
-        self._state = _UNREAD
-        self._text = ""
-        """The JSON of the state object when the turn got it."""
+        self.unknown: UnknownFields | None = None
+        self._state: WorkingState | None = None
         self._calls: dict[tuple[AddressableReference, str], int] | None = None
+
+    def end(self) -> None:
+        """Mark the turn as finished."""
+        self.over, self.asked = True, ()
+        if self._state is not None:
+            self._state.close()
+
+    def arguments(
+        self, method: MethodSchema, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""
+    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Convert the JSON values of a call's arguments. Raises :class:`Mismatch`.
+
+        With ``tags``, another version of the class has encoded them, so an unknown field is no misspelling but is kept.
+        """
+        if tags:
+            try:
+                tree = read_json(tags)
+            except ValueError:
+                raise Mismatch("tags in the header") from None
+            placed, named = (placed, with_tags(named, tree)) if named else (with_tags(list(placed), tree), named)
+        try:
+            arguments = method.decode(placed, named)
+        except Mismatch:
+            if not tags:
+                raise
+            self.unknown = UnknownFields()
+            arguments = visiting(self.unknown, method.decode, placed, named)
+        header = self.header
+        if header.key and self.owner.schema.stateful:
+            self.fingerprint = Fingerprint(method, (placed, named), arguments, self.unknown, header.origin)
+        return arguments
 
     @property
     def state(self) -> Any:
-        """The state object. It is taken from the activation's cache, to which only a successful turn returns it."""
-        if self._state is _UNREAD:
-            self._require_state()
-            activation, stored = self.activation, self.document.state
-            cached, activation.cached = activation.cached, None
-            if cached is not None and cached[0] == stored:
-                _, self._state, self._text = cached
-            else:
-                schema = activation.schema
-                self._state = schema.state_type() if stored is None else schema.read_state(stored)
-                self._text = schema.write_state(self._state)
-        return self._state
+        """The state object, which is decoded on first use."""
+        return (self._state or self._read_state()).value
 
     @state.setter
-    def state(self, state: Any) -> None:
-        _ = self.state
-        self._state = state
+    def state(self, value: Any) -> None:
+        state = self._state or self._read_state()
+        state.value, state.replaced = value, True
+
+    def _read_state(self) -> WorkingState:
+        self._require_state()
+        state = self._state = WorkingState(self.owner.schema.state, self.document.state, self.unknown)
+        self.unknown = state.unknown
+        return state
 
     def _require_state(self) -> None:
-        if not self.activation.schema.stateful:
-            name = self.reference.addressable_type
+        if not self.owner.schema.stateful:
+            name = self.owner.schema.actor_class.__name__
             raise ConfigurationError(
                 f"{name} has no state and no reminders; declare it as 'class {name}(Actor[State])'"
             )
@@ -83,48 +129,53 @@ class TurnContext(WaitChain):
     def delete(self) -> None:
         """Delete the state and the reminders. The receipts stay, so that the deletion can be retried safely."""
         self._require_state()
-        self._state = _UNREAD
-        self.document = self.document._replace(state=None, reminders={})
+        if self._state is not None:
+            self._state.close()
+        self._state = self.unknown = None
+        self.document = Document(None, {}, self.document.receipts)
 
-    def finish(self) -> Document:
+    def finish(self, actor: object, *, may_save: bool = True) -> Document:
         """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
-        document = self.document
-        if self._state is not _UNREAD:
-            text = self.activation.schema.write_state(self._state)
-            if text != self._text:
-                document = Document(text, *document[1:])
-            self.activation.cached = document.state, self._state, text
-        return document
+        document, state = self.document, self._state
+        if state is None:
+            return document
+        changed = state.changed(may_save=may_save)
+        self.owner.schema.state.report_references(actor, state.value)
+        return document if changed is None else Document(changed, document.reminders, document.receipts)
 
-    def _arguments(self, method: str, arguments: Sequence[Any]) -> str:
-        schema = self.activation.schema.method(method)
+    def _scheduled(self, method: str, arguments: Sequence[Any]) -> tuple[str, Any]:
+        """Return the JSON of the arguments of a timer or reminder, and their tags."""
+        schema = self.owner.schema.method(method)
         try:
             schema.parameters.check(arguments, {})
-            return stored_json(schema.encode(arguments, {})[0])
+            placed, _ = visiting(self.unknown, schema.encode, arguments, {})
+            return stored_json(placed), read_json(stored_json(tags_of(placed)))
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 
     def set_timer(self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None) -> None:
         """Start a timer once the turn is saved."""
-        given = self._arguments(method, arguments)
-        self.effects.append(partial(self.activation.timers.start, name, method, given, after, every))
+        given, tags = self._scheduled(method, arguments)
+        header = Header(tags=stored_json(tags))
+        self.effects.append(partial(self.owner.timers.start, name, method, given, header, after, every))
 
-    def set_reminder(self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None) -> None:
-        """Add or replace a reminder."""
+    def set_reminder(
+        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, is_relative: bool
+    ) -> None:
+        """Add or replace a reminder. Without ``is_relative``, its first time was given as a date."""
         self._require_state()
-        due = min(ceil((self.activation.host.clock() + after) * 1_000), _MAX_MILLISECONDS)
+        given, tags = self._scheduled(method, arguments)
+        now = self.owner.host.clock()
+        due = min(ceil((now + after) * 1_000), _MAX_MILLISECONDS)
         period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)
-        self.put_reminder(name, Reminder(method, read_json(self._arguments(method, arguments)), due, period))
-
-    def put_reminder(self, name: str, reminder: Reminder) -> None:
-        """Store a reminder as it is."""
-        self.document = self.document._replace(reminders={**self.document.reminders, name: reminder})
+        since = int(now * 1_000) if is_relative and period is not None else None
+        reminder = Reminder(method, read_json(given), due, period, since=since, tags=tags)
+        self.document = self.document.with_reminder(name, reminder)
 
     def cancel_reminder(self, name: str) -> bool:
         """Remove a reminder, and return whether it existed."""
-        reminders = dict(self.document.reminders)
-        existed = reminders.pop(name, None) is not None
-        self.document = self.document._replace(reminders=reminders)
+        existed = name in self.document.reminders
+        self.document = self.document.with_reminder(name, None)
         return existed
 
     def derived_header(self, callee: AddressableReference, method: str) -> Header | None:
@@ -140,4 +191,6 @@ class TurnContext(WaitChain):
             return blake2b(repr((name, id_of(self.reference), method, number)).encode(), digest_size=12).hexdigest()
 
         key = header.key and derive(header.key)
-        return Header(derive(header.slot), header.sequence, header.sent, header.repeated, key, derived=True)
+        origin = header.origin or (self.fingerprint.stable if self.fingerprint else "")
+        slot, caller = derive(header.slot), header.caller
+        return Header(slot, header.sequence, header.sent, header.repeated, key, True, clock=caller, origin=origin)

@@ -1,160 +1,43 @@
-"""Converts annotated Python values to JSON values and back, checking them in both directions. No I/O.
+"""Compiles annotations to converters between Python values and JSON values, which check both directions. No I/O.
 
-The check on writing matters as much as that on reading: state that could not be read again must never be saved.
+The check on writing matters as much as that on reading: state that would be read as something else must not be saved.
 """
 
 from __future__ import annotations
 
 import collections.abc
 import dataclasses
-from base64 import b64decode, b64encode
 from collections import defaultdict, deque
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
 from enum import Enum
-from importlib import import_module
-from math import isfinite
 from types import NoneType, UnionType
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Final,
-    Literal,
-    NamedTuple,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-    is_typeddict,
-)
-from uuid import UUID
-
-import betterproto2
+from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.classes import (
+    is_message,
+    of_dataclass,
+    of_message,
+    of_named_tuple,
+    of_typed_dict,
+)
+from orbit_net._cluster.actors.durable.conversion import (
+    Converter,
+    Mismatch,
+    Shape,
+    checked,
+    unexpected,
+    visitor,
+    within,
+)
+from orbit_net._cluster.actors.durable.scalars import SCALARS, STORED_SCALARS
+from orbit_net._cluster.actors.durable.tags import tagged
+from orbit_net._cluster.actors.durable.unions import UnionConverter
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-
-class Mismatch(ValueError):
-    """A value does not fit its annotation. The message gives its path and type, but never the value."""
-
-    def __init__(self, problem: str, path: str = "") -> None:
-        super().__init__(problem)
-        self.problem = problem
-        self.path = path
-
-    def __str__(self) -> str:
-        return f"{self.path}: {self.problem}" if self.path else self.problem
-
-
-class Converter(NamedTuple):
-    """The two directions for one annotation. Both raise :class:`Mismatch`."""
-
-    encode: Callable[[Any], Any]
-    decode: Callable[[Any], Any]
-
-
-def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
-    """Convert a part of a value, and prepend ``step`` to the path of a mismatch."""
-    try:
-        return convert(value)
-    except Mismatch as error:
-        raise Mismatch(error.problem, step + error.path) from None
-    except RecursionError:
-        raise Mismatch("the value is circular, or nested too deeply", step) from None
-
-
-def stored_json(value: Any) -> str:
-    """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
-    try:
-        return write_json([[[value]]])[3:-3]
-    except ValueError as error:
-        raise Mismatch(str(error)) from None
-
-
-def _unexpected(expected: str, value: Any) -> Mismatch:
-    return Mismatch(f"expected {expected}, got {'None' if value is None else type(value).__name__}")
-
-
-def _checked(
-    name: str, kinds: tuple[type, ...], convert: Callable[[Any], Any] | None = None, excluded: type | None = bool
-) -> Callable[[Any], Any]:
-    """Return a function that accepts instances of ``kinds`` except those of ``excluded``, and converts them."""
-
-    def check(value: Any) -> Any:
-        if not isinstance(value, kinds) or type(value) is excluded:
-            raise _unexpected(name, value)
-        try:
-            return value if convert is None else convert(value)
-        except Exception as error:  # constructors and parsers raise many kinds, whose texts quote the value
-            raise Mismatch(f"the {type(value).__name__} is not a valid {name}") from error
-
-    return check
-
-
-def _plain(name: str, *kinds: type, convert: Callable[[Any], Any] | None = None) -> Converter:
-    check = _checked(name, kinds, convert, None if bool in kinds else bool)
-    return Converter(check, check)
-
-
-def _text(
-    kind: type, write: Callable[[Any], str], read: Callable[[str], Any], excluded: type | None = None
-) -> Converter:
-    return Converter(_checked(kind.__name__, (kind,), write, excluded), _checked(kind.__name__, (str,), read))
-
-
-def _float(value: float) -> float:
-    if not isfinite(value):
-        raise ValueError
-    return float(value)
-
-
-def _decimal(value: Any) -> Decimal:
-    number = Decimal(repr(value) if isinstance(value, float) else value)
-    if not number.is_finite():
-        raise ValueError
-    return number
-
-
-def _json(value: Any) -> Any:
-    """Check that a value without an annotation is JSON."""
-    try:
-        write_json(value)
-    except (TypeError, ValueError) as error:
-        raise Mismatch(f"{error}; without a type annotation, a value must be JSON") from None
-    return value
-
-
-_ANY: Final = Converter(_json, lambda value: value)
-_SCALARS: Final[Mapping[Any, Converter]] = {
-    Any: _ANY,
-    object: _ANY,
-    None: _plain("None", NoneType),
-    NoneType: _plain("None", NoneType),
-    bool: _plain("bool", bool),
-    int: _plain("int", int),
-    float: _plain("float", float, int, convert=_float),
-    str: _plain("str", str),
-    bytes: Converter(
-        _checked("bytes", (bytes, bytearray), lambda value: b64encode(value).decode()),
-        _checked("base64 string", (str,), lambda text: b64decode(text, validate=True)),
-    ),
-    Decimal: Converter(
-        _checked("Decimal", (Decimal, int), lambda value: str(_decimal(value))),
-        _checked("Decimal", (str, int, float), _decimal),
-    ),
-    UUID: _text(UUID, str, UUID),
-    datetime: _text(datetime, datetime.isoformat, datetime.fromisoformat),
-    date: _text(date, date.isoformat, date.fromisoformat, datetime),
-    time: _text(time, time.isoformat, time.fromisoformat),
-    timedelta: Converter(
-        _checked("timedelta", (timedelta,), timedelta.total_seconds),
-        _checked("number of seconds", (int, float), lambda seconds: timedelta(seconds=seconds)),
-    ),
-}
 _COLLECTIONS: Final[Mapping[Any, type]] = {
     list: list,
     tuple: tuple,
@@ -181,43 +64,46 @@ def hints_of(annotated: Any) -> dict[str, Any]:
         ) from None
 
 
-def is_message(kind: Any) -> bool:
-    """Return whether an annotation is a protobuf message class, of this library or of Google's."""
-    return isinstance(kind, type) and (issubclass(kind, betterproto2.Message) or hasattr(kind, "SerializeToString"))
-
-
 class Converters:
-    """Compiles annotations. With ``lenient``, unknown fields of objects are ignored instead of rejected."""
+    """Compiles annotations. With ``stored``, writing rejects every value that would not be equal after reading."""
 
-    def __init__(self, *, lenient: bool = False) -> None:
-        self._lenient = lenient
+    def __init__(self, *, stored: bool = False) -> None:
+        self._stored = stored
+        self._scalars = STORED_SCALARS if stored else SCALARS
         self._classes: dict[type, Converter] = {}
 
-    def of(self, annotation: Any) -> Converter:
+    @property
+    def has_classes(self) -> bool:
+        """Whether any annotation so far had a class with fields."""
+        return any(one.shape is not None for one in self._classes.values())
+
+    def of(self, annotation: Any, *, in_union: bool = False) -> Converter:
         """Return the converter of an annotation. Raises :class:`ConfigurationError` if it is not supported."""
         while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
             annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
-        if origin in _SCALARS:
-            return _SCALARS[origin]
+        if origin in self._scalars:
+            return self._scalars[origin]
         if origin in (Union, UnionType):
-            return self._union(arguments)
+            return self._union(arguments, in_union=in_union)
         if origin is Literal:
             return _literal(arguments)
         if origin is tuple and arguments and arguments[-1] is not ...:
-            return _fixed([self.of(one) for one in arguments], tuple)
+            return _fixed([self.of(one, in_union=in_union) for one in arguments])
         if origin in _COLLECTIONS:
-            return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any))
+            return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            return _mapping(self.of(str if key is Any else key), self.of(value))
+            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union))
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
-        if origin not in self._classes:
-            known = self._classes  # the placeholder serves a class that contains itself
-            known[origin] = Converter(lambda one: known[origin].encode(one), lambda one: known[origin].decode(one))
+        known = self._classes
+        if origin not in known:
+            known[origin] = Converter(  # this placeholder serves a class that contains itself
+                lambda one: known[origin].encode(one), lambda one: known[origin].decode(one), shape=_outline(origin)
+            )
             known[origin] = self._class(origin)
-        return self._classes[origin]
+        return _tagging(known[origin]) if in_union else known[origin]
 
     def _class(self, kind: Any) -> Converter:
         name = kind.__name__
@@ -225,87 +111,61 @@ class Converters:
             values = (str, int, float, bool)
             if not all(isinstance(member.value, values) for member in kind):
                 raise ConfigurationError(f"the values of the enum {name} must be strings or numbers")
-            return Converter(_checked(name, (kind,), lambda member: member.value), _checked(name, values, kind, None))
+            return Converter(checked(name, (kind,), lambda member: member.value), checked(name, values, kind, None))
         if is_message(kind):
-            return _message(kind, lenient=self._lenient)
-        if dataclasses.is_dataclass(kind):
-            return self._dataclass(kind)
+            return of_message(kind, stored=self._stored)
         if is_typeddict(kind):
-            fields = {field: self.of(hint) for field, hint in hints_of(kind).items()}
-            required, lenient = kind.__required_keys__, self._lenient
-            writers = {field: one.encode for field, one in fields.items()}
-            readers = {field: one.decode for field, one in fields.items()}
-            return Converter(_object(name, writers, required), _object(name, readers, required, lenient=lenient))
-        if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-            hints = hints_of(kind)
-            return _fixed([self.of(hints.get(field, Any)) for field in kind._fields], kind._make)
-        raise _unsupported(kind)
+            return of_typed_dict(kind, {field: self.of(hint) for field, hint in hints_of(kind).items()})
+        shape = _outline(kind)
+        if shape is None:
+            raise _unsupported(kind)
+        hints = hints_of(kind)
+        fields = {field: self.of(hints.get(field, Any)) for field in shape.fields or ()}
+        if dataclasses.is_dataclass(kind):
+            return of_dataclass(kind, fields, stored=self._stored)
+        return of_named_tuple(kind, fields)
 
-    def _dataclass(self, kind: Any) -> Converter:
-        hints, fields, missing = hints_of(kind), dataclasses.fields(kind), dataclasses.MISSING
-        converters = {field.name: self.of(hints[field.name]) for field in fields}
-        required = [one.name for one in fields if one.init and one.default is missing is one.default_factory]
-        later = [field.name for field in fields if not field.init]
-        readers = {name: one.decode for name, one in converters.items()}
-        read = _object(kind.__name__, readers, required, lenient=self._lenient)
-        writers = [(name, f".{name}", one.encode) for name, one in converters.items()]
-        validates = hasattr(kind, "__post_init__") or not kind.__dataclass_params__.init
-
-        def encode(value: Any) -> Any:
-            if type(value) is not kind:  # a subclass would lose its class and its own fields
-                raise _unexpected(kind.__name__, value)
-            written = {name: within(step, write, getattr(value, name)) for name, step, write in writers}
-            if validates:  # assignments bypass the constructor, which may reject them on reading
-                decode(written)
-            return written
-
-        def decode(value: Any) -> Any:
-            given = read(value)
-            assigned = {name: given.pop(name) for name in later if name in given}
-            try:
-                made = kind(**given)
-            except Exception as error:  # from __post_init__
-                raise Mismatch(f"{kind.__name__}() raised {type(error).__name__}") from error
-            for name, field in assigned.items():
-                object.__setattr__(made, name, field)
-            return made
-
-        return Converter(encode, decode)
-
-    def _union(self, members: tuple[Any, ...]) -> Converter:
-        others = [self.of(member) for member in members if member is not NoneType]
-        names = " | ".join(getattr(member, "__name__", str(member)) for member in members)
-        encode, decode = others[0] if len(others) == 1 else _first_of(others, names)
+    def _union(self, members: tuple[Any, ...], *, in_union: bool) -> Converter:
+        kinds = [member for member in members if member is not NoneType]
+        others = [self.of(kind, in_union=in_union or len(kinds) > 1) for kind in kinds]
+        encode, decode, plain, _ = others[0]
+        if len(others) > 1:
+            names = " | ".join(getattr(member, "__name__", str(member)) for member in members)
+            union = UnionConverter(others, names, stored=self._stored)
+            encode, decode = union.encode, union.decode
         if NoneType not in members:
-            return Converter(encode, decode)
+            return Converter(encode, decode, plain)
         return Converter(
             lambda value: None if value is None else encode(value),
             lambda value: None if value is None else decode(value),
+            plain or NoneType,
         )
+
+
+def _outline(kind: Any) -> Shape | None:
+    """Return the name and fields of a dataclass or ``NamedTuple``; None for any other class."""
+    if dataclasses.is_dataclass(kind) and isinstance(kind, type):
+        return Shape(kind, name_of(kind), tuple(field.name for field in dataclasses.fields(kind)))
+    return Shape(kind, name_of(kind), kind._fields) if issubclass(kind, tuple) and hasattr(kind, "_fields") else None
+
+
+def _tagging(converter: Converter) -> Converter:
+    """Return a converter that tags the JSON of a class with its name."""
+    encode, _, _, shape = converter
+    if shape is None or not shape.name:
+        return converter
+
+    def write(value: Any) -> Any:
+        written = encode(value)
+        return tagged(written, shape.name) if isinstance(written, (dict, list)) else written
+
+    return converter._replace(encode=write)
 
 
 def _unsupported(annotation: Any) -> ConfigurationError:
     instead = _LOSSY.get(get_origin(annotation) or annotation)
     advice = instead or "a dataclass, a protobuf message, an enum, a scalar or a container of these"
     return ConfigurationError(f"the type {annotation!r} cannot be converted to JSON; use {advice}")
-
-
-def _first_of(members: list[Converter], names: str) -> Converter:
-    def first(direction: int, value: Any) -> Any:
-        for member in members:
-            try:
-                return member[direction](value)
-            except Mismatch:
-                continue
-        raise _unexpected(names, value)
-
-    def encode(value: Any) -> Any:
-        written = first(0, value)
-        if first(1, written) != value:
-            raise Mismatch(f"the {type(value).__name__} would be read as an earlier member of {names}")
-        return written
-
-    return Converter(encode, lambda value: first(1, value))
 
 
 def _literal(values: tuple[Any, ...]) -> Converter:
@@ -320,48 +180,67 @@ def _literal(values: tuple[Any, ...]) -> Converter:
     return Converter(check, check)
 
 
-def _items(convert: Callable[[Any], Any], values: Any) -> list[Any]:
+def _items(convert: Callable[[Any], Any], plain: type | None, values: Any) -> list[Any]:
+    if plain is not None and {plain}.issuperset(map(type, values)):
+        return list(values)
     converted: list[Any] = []
     try:
         for value in values:
             converted.append(convert(value))  # noqa: PERF401 - the length is the index of a mismatch
     except Mismatch as error:
-        raise Mismatch(error.problem, f"[{len(converted)}]{error.path}") from None
+        raise type(error)(error.problem, f"[{len(converted)}]{error.path}") from None
     return converted
+
+
+def _distinct(made: Collection[Any], given: Collection[Any]) -> Any:
+    """Return a set or mapping, unless it has lost items that may differ only in fields which this node lacks."""
+    if len(made) != len(given) and (active := visitor.get()) is not None and active.keeps_unknown():
+        raise Mismatch("two items differ only in fields that this node's class does not have")
+    return made
 
 
 def _collection(kind: type, item: Converter) -> Converter:
     unordered = kind in (set, frozenset)
     accepted = (set, frozenset) if unordered else (list, tuple)
-    make = _checked(kind.__name__, (list,), kind)
+    make = checked(kind.__name__, (list,), kind)
+    write, read, plain, _ = item
 
     def encode(value: Any) -> Any:
         if not isinstance(value, accepted):
-            raise _unexpected(kind.__name__, value)
-        items = _items(item.encode, value)
+            raise unexpected(kind.__name__, value)
+        items = _items(write, plain, value) if value else []
         return sorted(items, key=write_json) if unordered else items  # equal sets must give equal text
 
     def decode(value: Any) -> Any:
-        if not isinstance(value, list):
-            raise _unexpected("an array", value)
-        return make(_items(item.decode, value))
+        if not isinstance(value, (list, tuple)):
+            raise unexpected("an array", value)
+        items = _items(read, plain, value) if value else []
+        return items if kind is list else _distinct(make(items), items)
 
     return Converter(encode, decode)
 
 
-def _fixed(items: list[Converter], make: Callable[[Any], Any]) -> Converter:
+def _fixed(items: list[Converter]) -> Converter:
+    steps = [(f"[{index}]", item.plain, item[:2]) for index, item in enumerate(items)]
+
     def convert(direction: int, value: Any) -> list[Any]:
         if not isinstance(value, (list, tuple)) or len(value) != len(items):
-            raise _unexpected(f"{len(items)} items", value)
-        return [within(f"[{index}]", item[direction], value[index]) for index, item in enumerate(items)]
+            raise unexpected(f"{len(items)} items", value)
+        return [
+            one if type(one) is plain else within(step, both[direction], one)
+            for (step, plain, both), one in zip(steps, value, strict=True)
+        ]
 
-    return Converter(lambda value: convert(0, value), lambda value: make(convert(1, value)))
+    return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
 def _mapping(key: Converter, item: Converter) -> Converter:
     """A key that is not a string in JSON is written as its JSON text."""
+    plain_key, plain = str if key.plain is str else None, item.plain
 
     def read_key(text: str) -> Any:
+        if key is SCALARS[int] and text.isascii() and text.isdigit() and len(text) < 20:
+            return int(text)
         try:
             return key.decode(text)
         except Mismatch as error:
@@ -372,45 +251,23 @@ def _mapping(key: Converter, item: Converter) -> Converter:
 
     def write_key(value: Any) -> str:
         written = key.encode(value)
-        text = written if isinstance(written, str) else write_json(written)
+        try:
+            text = str.__str__(written) if isinstance(written, str) else write_json(written)
+        except ValueError as error:
+            raise Mismatch(str(error)) from None
         if text is not value and read_key(text) != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         return text
 
     def convert(keys: Callable[[Any], Any], values: Callable[[Any], Any], given: Any) -> Any:
-        if not isinstance(given, collections.abc.Mapping):
-            raise _unexpected("a mapping", given)
-        return {within("[key]", keys, one): within("[…]", values, value) for one, value in given.items()}
+        if type(given) is not dict and not isinstance(given, collections.abc.Mapping):
+            raise unexpected("a mapping", given)
+        made = {
+            (one if type(one) is plain_key else within("[key]", keys, one)): (
+                value if type(value) is plain else within("[…]", values, value)
+            )
+            for one, value in given.items()
+        }
+        return _distinct(made, given)
 
     return Converter(lambda one: convert(write_key, item.encode, one), lambda one: convert(read_key, item.decode, one))
-
-
-def _object(
-    name: str, fields: Mapping[str, Callable[[Any], Any]], required: Collection[str], *, lenient: bool = False
-) -> Callable[[Any], Any]:
-    def convert(value: Any) -> Any:
-        if not isinstance(value, dict):
-            raise _unexpected(f"an object for {name}", value)
-        if not lenient and not value.keys() <= fields.keys():
-            raise Mismatch(f"{name} has no field {next(one for one in value if one not in fields)!r:.80}")
-        for field in required:
-            if field not in value:
-                raise Mismatch(f"the field {field!r} of {name} is missing")
-        return {field: within(f".{field}", one, value[field]) for field, one in fields.items() if field in value}
-
-    return convert
-
-
-def _message(kind: Any, *, lenient: bool) -> Converter:
-    """Convert a protobuf message to and from ProtoJSON."""
-    name, values = kind.__name__, (dict, list, str, int, float, bool)  # well-known types are not objects
-    if issubclass(kind, betterproto2.Message):
-        return Converter(
-            _checked(name, (kind,), kind.to_dict),
-            _checked(name, values, lambda value: kind.from_dict(value, ignore_unknown_fields=lenient), None),
-        )
-    google = import_module("google.protobuf.json_format")
-    return Converter(
-        _checked(name, (kind,), google.MessageToDict),
-        _checked(name, values, lambda value: google.ParseDict(value, kind(), lenient), None),
-    )

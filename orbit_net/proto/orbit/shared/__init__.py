@@ -251,6 +251,11 @@ class InvocationResponseErrorProto(
     platform: "str" = _pb.field(2, "string")
     """What only the failing side's language can read, such as a traceback; may be empty."""
 
+    classes: "str" = _pb.field(100, "string")
+    """The application's exception class and its base classes, as "module:name" separated by spaces. A receiver only compares
+    them with the classes that it already has.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class InvocationResponseProto(_pb.Message, name="orbit.shared.InvocationResponseProto", pool=default_message_pool):

@@ -73,10 +73,11 @@ FILES: tuple[bytes, ...] = (
     b"bit.shared.NodeIdProtoR\x08declined\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.Con"
     b"textEntryR\x07context\x12\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10\x0a\x03"
     b"key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17InvocationRes"
-    b"ponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"\\\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0b"
-    b"description\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\"F\x0a\x0aE"
-    b"rrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06sta"
-    b"tus*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
+    b"ponseProto\x12\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bd"
+    b"escription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a"
+    b"\x07classes\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescri"
+    b"ption\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION"
+    b"\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
     # orbit/shared/connection.proto
     b"\x0a\x1dorbit/shared/connection.proto\x12\x0corbit.shared\x1a\x1borbit/shared/messages.proto2\xc7\x01\x0a\x11Con"
     b"nectionService\x12H\x0a\x0aOpenStream\x12\x1a.orbit.shared.MessageProto\x1a\x1a.orbit.shared.MessageProto(\x010"
@@ -187,6 +188,7 @@ COMMENTS: dict[str, str] = {
     'orbit.shared.InvocationResponseErrorProto': 'How a method failed.',
     'orbit.shared.InvocationResponseErrorProto.description': 'What went wrong, for a person to read.',
     'orbit.shared.InvocationResponseErrorProto.platform': "What only the failing side's language can read, such as a traceback; may be empty.",
+    'orbit.shared.InvocationResponseErrorProto.classes': 'The application\'s exception class and its base classes, as "module:name" separated by spaces. A receiver only compares\nthem with the classes that it already has.',
     'orbit.shared.ErrorProto': 'Why a message could not be handled.',
     'orbit.shared.ErrorProto.description': 'What went wrong, for a person to read.',
     'orbit.shared.ErrorProto.status': 'The status of gRPC that says the same: 8 (RESOURCE_EXHAUSTED) when there was no room; 0 where there is none.',

@@ -1,5 +1,6 @@
 """Reminders and timers, and what observers see of them."""
 
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -7,6 +8,7 @@ from decimal import Decimal
 import anyio
 import pytest
 
+from orbit_net._cluster.actors.durable.reminders import Reminder
 from orbit_net._cluster.state.store import CommitFailed, Write
 from orbit_net.actors import Actor, ActorSettings, transactional
 from orbit_net.errors import InvocationFailed
@@ -213,3 +215,43 @@ async def test_participant_without_a_record_starts_its_timer(actor_cluster):
     await cluster.actor(Slow).start_timer_of("new")
     await anyio.sleep(2)
     assert await cluster.actor(Alarm, "new").rings() == [1]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("set_while_wrong", [False, True])
+@pytest.mark.parametrize("error", [3_600, 365 * DAY])
+async def test_periodic_reminder_continues_after_the_clock_is_corrected(virtual_time, error, set_while_wrong, restarts):
+    store, offset = ScriptedStore(), [10**9 - anyio.current_time() + error * set_while_wrong]
+
+    @asynccontextmanager
+    async def node():
+        async with nodes(Alarm, store=store) as both:
+            both.host._durable().host.clock = lambda: offset[0] + anyio.current_time()
+            yield both.host.actor(Alarm)
+
+    async def rings_within(alarm, seconds):
+        before = len(await alarm.rings())
+        await anyio.sleep(seconds)
+        return len(await alarm.rings()) - before
+
+    async with node() as alarm:
+        await alarm.start("reminder", None, 5, -(10**9))
+        offset[0] += error * (not set_while_wrong)
+        await anyio.sleep(3 if set_while_wrong else 6)
+        offset[0] -= error
+        if not restarts:
+            await anyio.sleep(2)
+            assert await rings_within(alarm, 15) == 3
+    async with node() as alarm:
+        await anyio.sleep(2)
+        assert await rings_within(alarm, 15) == 3
+
+
+def test_clock_that_is_wrongly_set_back_does_not_make_a_reminder_fire_early():
+    now, month = 10**12, 30 * DAY * 1_000
+    reminder = Reminder("pay", [], now + month, month, since=now)
+    assert reminder.corrected(now - 3_600_000) is reminder
+    in_1970 = reminder.corrected(1_000)
+    assert in_1970.next_attempt <= 1_000 + month
+    assert in_1970.corrected(2_000) is in_1970
+    assert in_1970.corrected(now + 1) == reminder

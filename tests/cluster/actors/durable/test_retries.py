@@ -1,26 +1,27 @@
 """Idempotency keys, and the runtime's retries after a lost connection."""
 
 import json
+from contextlib import nullcontext
+from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal
+from uuid import uuid4
 
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable.document import Document, read_document
-from orbit_net._cluster.actors.durable.header import Header, earlier_outcome, with_failure, with_success
 from orbit_net._cluster.actors.fast_codec import read_short, written_short
-from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
 from orbit_net._cluster.model.message import DurableInvocation
-from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
-from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed, SaveInDoubt
-from orbit_net.model import AddressableReference, InvocationValue, Message, MessageConverter, key_of
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, CommitFailed, CommitUnknown
+from orbit_net.actors import Actor, transactional
+from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed, SaveFailed, SaveInDoubt
+from orbit_net.model import AddressableReference, Message, MessageConverter, key_of
 from orbit_net.proto.orbit.shared import MessageProto
 from support.wallets import ScriptedStore, Wallet, nodes
 
 pytestmark = pytest.mark.anyio
 
 ONE = Decimal(1)
-NOW = 10**12
 
 
 async def test_repeated_key_returns_the_stored_result_for_a_day(actor_cluster):
@@ -105,60 +106,6 @@ async def test_key_needs_an_actor_with_state(actor_cluster):
         cluster.actor(ScriptedStore, idempotency_key="k")
 
 
-def saved(document, header, result="1"):
-    return with_success(document, header, "", result, NOW, changed=True)
-
-
-def test_slot_replays_its_last_call_and_rejects_older_ones():
-    document = saved(Document(), Header("a", 5, NOW))
-    assert earlier_outcome(document, Header("a", 5, NOW, repeated=True), "") == InvocationValue("1")
-    assert earlier_outcome(document, Header("a", 6, NOW, repeated=True), "") is None
-    assert earlier_outcome(document, Header("a", 4, NOW), "").platform == SAVE_IN_DOUBT
-    failed = with_failure(document, Header("a", 6, NOW, repeated=True), "no", NOW)
-    assert earlier_outcome(failed, Header("a", 6, NOW), "").description == "no"
-
-
-def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
-    document = Document()
-    for number in range(257):
-        document = saved(document, Header(str(number), 1, NOW))
-    assert earlier_outcome(document, Header("0", 1, NOW, repeated=True), "").platform == SAVE_IN_DOUBT
-    assert earlier_outcome(document, Header("new", 1, NOW), "") is None
-    large = saved(Document(), Header("a", 1, NOW), "1" * 20_000)
-    assert "too large" in earlier_outcome(large, Header("a", 1, NOW, repeated=True), "").description
-
-
-@pytest.mark.parametrize("later_call", [False, True])
-@pytest.mark.parametrize(("others", "now"), [(256, NOW), (1, NOW + 120_000)])
-def test_delayed_first_attempt_does_not_apply_after_its_retrys_receipt_was_dropped(others, now, later_call):
-    first = Header("a", 1, NOW)
-    document = saved(Document(), first._replace(repeated=True))
-    if later_call:
-        document = saved(document, Header("a", 2, NOW))
-    for number in range(others):
-        document = with_success(document, Header(str(number), 1, now), "", "1", now, changed=True)
-    document = read_document(document.text(1).encode(), None)
-    assert document.slots.get("a") is None
-    assert earlier_outcome(document, first, "").platform == SAVE_IN_DOUBT
-    assert earlier_outcome(document, Header("a", 3, NOW), "") is None
-    assert earlier_outcome(document, Header("slow clock", 1, 1), "") is None
-
-
-def test_delayed_first_attempt_does_not_apply_after_many_other_retries():
-    document = with_failure(Document(), Header("a", 1, NOW, repeated=True), "no", NOW)
-    document = saved(document, Header("fast clock", 1, 2 * NOW, repeated=True))
-    for number in range(256):
-        document = saved(document, Header(str(number), 1, NOW, repeated=True))
-    assert earlier_outcome(document, Header("a", 1, NOW), "").platform == SAVE_IN_DOUBT
-    assert earlier_outcome(document, Header("new", 1, NOW + 1), "") is None
-
-
-def test_clock_step_of_the_actor_cannot_make_a_retry_apply_twice():
-    document = with_success(saved(Document(), Header("a", 1, NOW)), Header("b", 1, NOW), "", "1", 2 * NOW, changed=True)
-    assert earlier_outcome(document, Header("a", 1, NOW, repeated=True), "").platform == SAVE_IN_DOUBT
-    assert earlier_outcome(document, Header("c", 1, NOW + 1, repeated=True), "") is None
-
-
 @pytest.mark.parametrize("header", ["[1]", "é" * 200])
 def test_header_is_the_same_in_the_fast_and_the_general_codec(header):
     invocation = DurableInvocation(AddressableReference("A", key_of("a")), "m", header=header)
@@ -167,10 +114,111 @@ def test_header_is_the_same_in_the_fast_and_the_general_codec(header):
     assert read_short(data)[1] == MessageConverter.from_proto(MessageProto.parse(data)).content == invocation
 
 
-def test_large_results_are_dropped_before_their_keys():
-    document, result = Document(), json.dumps("x" * 10_000)
-    for number in range(50):
-        document = saved(document, Header(key=str(number)), result)
-    assert len(document.text(1)) < 129 * 1_024
-    assert "was applied" in earlier_outcome(document, Header(key="0"), "").description
-    assert earlier_outcome(document, Header(key="40"), "") == InvocationValue(result)
+@dataclass
+class Total:
+    amount: int = 0
+
+
+class Stock(Actor[Total]):
+    async def reserve(self, amount: int, when: datetime | None = None, order: str = "") -> int:
+        self.state.amount += amount
+        return self.state.amount
+
+
+class Order(Actor[Total]):
+    async def place(self, amount: int, declined: bool = False, stamped: bool = False) -> int:
+        stamps = (self.now(), str(uuid4())) if stamped else ()
+        await self.actor(Stock).reserve(amount + self.state.amount, *stamps)
+        if declined:
+            raise InvocationFailed("declined")
+        self.state.amount += 10
+        return amount
+
+    async def add(self) -> None:
+        self.state.amount += 1
+
+    @transactional
+    async def reserve_all(self, count: int) -> None:
+        for number in range(count):
+            await self.actor(Stock, number).reserve(1)
+
+    @transactional
+    async def relay(self, count: int) -> None:
+        await self.actor(Order, "inner").reserve_all(count)
+
+
+async def test_repetition_never_reuses_a_nested_call_with_other_arguments(actor_cluster):
+    cluster = await actor_cluster(Order, Stock)
+    keyed = cluster.actor(Order, idempotency_key="k")
+    with pytest.raises(InvocationFailed, match="declined"):
+        await keyed.place(1, True)
+    await cluster.restart()
+    keyed = cluster.actor(Order, idempotency_key="k")
+    with pytest.raises(InvocationFailed, match="has made this call with other arguments"):
+        await keyed.place(50)
+    assert await keyed.place(1) == await cluster.actor(Stock).reserve(0) == 1
+
+
+@pytest.mark.parametrize("state_changes", [False, True])
+async def test_same_repetition_may_make_new_timestamps_and_ids_but_no_other_amount(actor_cluster, state_changes):
+    store = ScriptedStore()
+    cluster = await actor_cluster(Order, Stock, store=store)
+    keyed, store.script = (
+        cluster.actor(Order, idempotency_key="k"),
+        [super(ScriptedStore, store).commit, CommitFailed()],
+    )
+    with pytest.raises(SaveFailed):
+        await keyed.place(1, stamped=True)
+    await anyio.sleep(5)
+    if state_changes:
+        await cluster.actor(Order).add()
+    with pytest.raises(InvocationFailed, match="other arguments") if state_changes else nullcontext():
+        await keyed.place(1, stamped=True)
+    assert await cluster.actor(Stock).reserve(0) == 1
+
+
+async def with_many_keys(actor_cluster, store, count):
+    """Return a cluster in which ``count`` stocks have 1,000 long keys each. The last is a real one."""
+    cluster = await actor_cluster(Order, Stock, store=store)
+    await cluster.actor(Stock, "model", idempotency_key="real").reserve(5)
+    stored = store.document("Stock/model")
+    receipt = stored["keys"]["receipts"]["real"]
+    stored["keys"] = {
+        "forgotten": 0,
+        "receipts": {f"{number:080}": receipt for number in range(999)} | {"real": receipt},
+    }
+    for number in range(count):
+        store.put(f"Stock/#{number}", stored)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("method", "count"), [("reserve_all", 6), pytest.param("relay", 30, marks=pytest.mark.slow)], ids=["few", "most"]
+)
+async def test_receipts_do_not_use_up_the_size_of_a_transaction(actor_cluster, method, count):
+    store = ScriptedStore()
+    cluster = await with_many_keys(actor_cluster, store, count)
+    for _ in range(2):
+        await getattr(cluster.actor(Order), method)(count)
+    assert max(sum(len(write.data or b"") for write in writes) for writes in store.commits) <= MAX_COMMIT_BYTES
+    archived = [number for number in range(count) if store.document(f"Stock/#{number}")["format"] == 2]
+    await cluster.restart()
+    stock = archived[0]
+    assert await cluster.actor(Stock, stock, idempotency_key="real").reserve(5) == 5
+    assert await cluster.actor(Stock, stock).reserve(1) == 8
+    whole = store.document(f"Stock/#{stock}")
+    assert (whole["format"], len(whole["keys"]["receipts"])) == (1, 1_000)
+
+
+@pytest.mark.parametrize("step", range(3))
+@pytest.mark.parametrize("error", [CommitFailed(), CommitUnknown()], ids=["failed", "unknown"])
+async def test_failure_while_receipts_are_archived_loses_none(actor_cluster, step, error):
+    store = ScriptedStore()
+    cluster = await with_many_keys(actor_cluster, store, 6)
+    store.script = [super(ScriptedStore, store).commit] * step + [error]
+    with pytest.raises((SaveFailed, SaveInDoubt)):
+        await cluster.actor(Order).reserve_all(6)
+    await cluster.restart()
+    for number in range(6):
+        assert await cluster.actor(Stock, number, idempotency_key="real").reserve(5) == 5
+        assert await cluster.actor(Stock, number).reserve(0) == 5

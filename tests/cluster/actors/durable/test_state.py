@@ -8,9 +8,9 @@ from typing import Generic, TypeVar
 import anyio
 import pytest
 
-from orbit_net._cluster.actors.durable.actor import is_durable
 from orbit_net._cluster.actors.durable.document import id_of, reference_of
-from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Write
+from orbit_net._cluster.actors.durable.schema import is_durable
+from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, ActorNode, ActorServer, ActorSettings
 from orbit_net.directory import ActorClaim, Incarnation, StaticNodeResolver
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, StorageError
@@ -24,11 +24,6 @@ pytestmark = pytest.mark.anyio
 @pytest.fixture
 def store():
     return ScriptedStore()
-
-
-def put(store, actor, document, fence=0):
-    data = document if isinstance(document, bytes) else json.dumps(document).encode()
-    store.apply([Write(actor, getattr(store.records.get(actor), "version", 0), fence, data)])
 
 
 async def test_state_survives_a_crash_and_a_failed_turn_changes_nothing(actor_cluster):
@@ -45,10 +40,10 @@ async def test_state_survives_a_crash_and_a_failed_turn_changes_nothing(actor_cl
 async def test_turn_without_changes_writes_nothing_and_reads_nothing_after_a_write(actor_cluster, store):
     ann = (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann")
     await ann.balance()
-    await ann.deposit(Decimal(0))
     assert store.commits == []
     await ann.deposit(Decimal(1))
     loads = store.loads
+    await ann.deposit(Decimal(0))
     await ann.balance()
     assert (len(store.commits), store.loads) == (1, loads)
 
@@ -105,7 +100,7 @@ async def test_superseded_activation_does_not_serve_reads(virtual_time):
         wanted, answer = True, list.append
 
     async with nodes() as both:
-        put(both.store, "Wallet/ann", {"format": 1, "schema": 1, "state": {}}, fence=8)
+        both.store.put("Wallet/ann", {"format": 1, "schema": 1, "state": {}}, fence=8)
         reply, read = Reply(), Invocation(AddressableReference("Wallet", key_of("ann")), "balance")
         both.host.actors.submit(read, reply, ActorClaim(Incarnation(1, 1e18), 7))
         await anyio.sleep(1)
@@ -127,15 +122,15 @@ async def test_store_outage_is_not_taken_for_missing_state(actor_cluster, store)
     ("document", "reason"),
     [
         (b"\xff", "not a JSON document"),
-        ({"format": 2}, "format 2"),
+        ({"format": 3}, "format 3"),
+        ({"format": 2, "schema": 1, "state": {}}, "earlier receipts is missing"),
         ({"format": 1, "schema": 1}, "not a JSON document"),
         ({"format": 1, "schema": 2, "state": {}}, "schema version 2"),
         ({"format": 1, "schema": 1, "state": {"balance": "secret"}}, "state.balance: the str is not a valid Decimal"),
-        ({"format": 1, "schema": 1, "state": {"total": "1"}}, "Purse has no field 'total'"),
     ],
 )
 async def test_unreadable_state_is_an_error(actor_cluster, store, document, reason):
-    put(store, "Wallet/ann", document)
+    store.put("Wallet/ann", document)
     with pytest.raises(InvocationFailed, match=f"cannot be read.*{reason}"):
         await (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann").deposit(Decimal(1))
     assert store.commits == []
@@ -150,7 +145,7 @@ class Renamed(Wallet):
 
 
 async def test_upgrade_runs_step_by_step_and_is_saved_with_the_next_change(actor_cluster, store):
-    put(store, "Renamed/ann", {"format": 1, "schema": 1, "state": {"total": 4}})
+    store.put("Renamed/ann", {"format": 1, "schema": 1, "state": {"total": 4}})
     ann = (await actor_cluster(Renamed, store=store)).actor(Renamed, "ann")
     assert (await ann.balance(), store.commits) == (4, [])
     await ann.deposit(Decimal(1))

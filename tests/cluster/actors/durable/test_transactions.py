@@ -6,8 +6,8 @@ import anyio
 import pytest
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.actors.durable.header import RELEASE, REMIND, Header
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, TransactionAborted

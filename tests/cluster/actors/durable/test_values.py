@@ -14,7 +14,8 @@ from uuid import UUID
 
 import pytest
 
-from orbit_net._cluster.actors.durable.values import Converters, Mismatch
+from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import NodeIdProto

@@ -11,6 +11,7 @@ from orbit_net._cluster.actors.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link import InFlight, Link
 from orbit_net._cluster.actors.mailbox import Mailbox
+from orbit_net._cluster.actors.runner import PlainRunner
 from orbit_net._cluster.actors.session import Session
 from orbit_net._cluster.directory.etcd import ownership
 from orbit_net._cluster.directory.etcd.membership import Membership
@@ -27,17 +28,17 @@ STATIC = "static"
 BUGS = {
     # --- leases and their safe time
     "an activation outlives its lease": Bug(
-        Activation, "_is_lost", "if self._claim is None or", "if True or self._claim is None or"
+        Activation, "is_lost", "if self.claim is None or", "if True or self.claim is None or"
     ),
     "queued turns run before anything looks at the clock": Bug(
-        Activation, "_run_turns", "(leased and self._is_lost())", "(leased and self.phase is Phase.LOST)", seed=2
+        Activation, "_run_turns", "(leased and self.is_lost())", "(leased and self.phase is Phase.LOST)", seed=2
     ),
-    "what runs when the lease is lost goes on": Bug(Activation, "_is_lost", "self._life.cancel()", "pass"),
+    "what runs when the lease is lost goes on": Bug(Activation, "is_lost", "self._life.cancel()", "pass"),
     "the value of a lost activation is told": Bug(
-        Activation, "_run_turn", "if self._claim is not None and self._is_lost():", "if False:", seed=10
+        PlainRunner, "run", "activation.claim is not None and activation.is_lost()", "False", seed=10
     ),
     "a lost activation writes its state once more": Bug(
-        Activation, "_shutdown_step", "if self._is_lost():", "if False:"
+        Activation, "_shutdown_step", "if self.is_lost():", "if False:"
     ),
     "the safe time has no margin": Bug(Membership, "_safe", "(1 - _MARGIN)", "1"),
     "the safe time is counted from the answer": Bug(

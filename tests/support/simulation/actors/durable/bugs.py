@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.actors.durable.activation import DurableActivation
 from orbit_net._cluster.actors.durable.reference import DurableRef
+from orbit_net._cluster.actors.durable.runner import DurableRunner
 from orbit_net._cluster.actors.durable.storage import Storage
 from orbit_net._cluster.actors.durable.transaction import Transaction
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
@@ -14,6 +14,11 @@ __all__ = ["DURABLE_BUGS", "UNFENCED"]
 
 UNFENCED = "a save is guarded by neither version nor fencing token"
 
+KEEP_OBJECT = (
+    "kept = self.owner._actor.__dict__; state = self._state = kept['state'] = "
+    "kept['state'] if kept.get('stored', 0) == self.document.state else state; kept['stored'] = self.document.state"
+)
+
 DURABLE_BUGS = {
     UNFENCED: Bug(
         MemoryStore,
@@ -23,18 +28,18 @@ DURABLE_BUGS = {
         "if (old := self.records.get(one.actor)) else one for one in writes]\n    stored = [",
     ),
     "a participant trusts its record after its lock has expired": Bug(
-        DurableActivation, "_unlock", "self._storage.distrust()", "pass", seed=2
+        DurableRunner, "_unlock", "self._storage.distrust()", "pass", seed=2
     ),
     "a loaded record is trusted before the first write": Bug(
         Storage, "is_current", "self._fresh > loads", "self._fresh > 0"
     ),
     "a re-entrant read ignores the lock": Bug(
-        DurableActivation, "_interleaved_result", "and self._lock is None", "", seed=3
+        DurableRunner, "run_reentrant", "and self._locks.lock is None", "", seed=3
     ),
     "an unknown outcome is reported as a failure": Bug(Storage, "_commit", "SAVE_IN_DOUBT", "SAVE_FAILED"),
     "a transaction commits after a failed call": Bug(Transaction, "verdict", "return self.failure", "return result"),
     "a failed turn keeps its state object": Bug(
-        TurnContext, "state", "activation.cached, None", "(activation.cached,) * 2"
+        TurnContext, "_read_state", "self.unknown = state.unknown", KEEP_OBJECT
     ),
     "a retry has a new sequence number": Bug(
         DurableRef, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2

@@ -1,0 +1,338 @@
+"""The converters of classes with fields: dataclasses, named tuples, typed dictionaries and protobuf messages. No I/O.
+
+With ``stored``, writing rejects an object that would not be the same after reading.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from contextlib import suppress
+from copy import deepcopy
+from enum import Enum
+from functools import cache, cached_property, partial
+from importlib import import_module
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any, Final
+
+import betterproto2
+
+from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.conversion import (
+    IGNORE_UNKNOWN,
+    Converter,
+    Mismatch,
+    Shape,
+    checked,
+    unexpected,
+    visiting,
+    visitor,
+    within,
+)
+from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
+from orbit_net._cluster.actors.durable.unknown_fields import MessageRest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Mapping
+
+_MISSING: Final[Any] = dataclasses.MISSING
+
+
+def is_message(kind: Any) -> bool:
+    """Return whether an annotation is a protobuf message class, of this library or of Google's."""
+    return isinstance(kind, type) and (issubclass(kind, betterproto2.Message) or hasattr(kind, "SerializeToString"))
+
+
+def _check_tag(shape: Shape, value: Any) -> None:
+    if (tag := tag_of(value)) not in (None, shape.name) and not is_reshaped(value):
+        raise renamed(str(tag), shape.name)
+
+
+def renamed(tag: str, expected: str) -> Mismatch:
+    """Return the error for a value that was written as a class which its annotation does not have."""
+    advice = f"if that class was renamed, mark it with @stored_as({tag!r:.80})"
+    return Mismatch(f"expected {expected}, but it was written as {tag!r:.80}; {advice}")
+
+
+def _object_reader(
+    shape: Shape, fields: Mapping[str, Converter], required: Collection[str]
+) -> Callable[[Any], tuple[dict[str, Any], dict[str, Any] | None]]:
+    """Return a function from a JSON object to the values of its known fields, and the JSON of the others or None."""
+    readers = [(name, f".{name}", one.plain, one.decode) for name, one in fields.items()]
+    name, needed = shape.kind.__name__, frozenset(required)
+
+    def read(value: Any) -> tuple[dict[str, Any], dict[str, Any] | None]:
+        if type(value) is not dict:
+            if not isinstance(value, dict):
+                raise unexpected(f"an object for {name}", value)
+            if shape.fields is not None:
+                _check_tag(shape, value)
+        given, unknown = {}, None
+        for field, step, plain, decode in readers:
+            if field in value:
+                one = value[field]
+                given[field] = one if type(one) is plain else within(step, decode, one)
+        if len(given) != len(value):
+            if shape.fields is not None:
+                _check_tag(shape, value)
+            unknown = {key: one for key, one in value.items() if key not in fields and key != INLINE} or None
+            if unknown and visitor.get() is None:
+                raise Mismatch(f"{name} has no field {next(iter(unknown))!r:.80}")
+        if len(given) != len(readers) and not needed <= given.keys():
+            raise Mismatch(f"the field {next(one for one in required if one not in given)!r} of {name} is missing")
+        return given, unknown
+
+    return read
+
+
+def _defaults(fields: Mapping[str, Converter], makers: Mapping[str, Callable[[], Any]]) -> Callable[[], dict[str, Any]]:
+    @cache
+    def defaults() -> dict[str, Any]:
+        found = {}
+        for name, make in makers.items():
+            with suppress(Mismatch):  # such as None for an int, which no JSON can equal
+                found[name] = fields[name].encode(make())
+        return found
+
+    return defaults
+
+
+def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) -> Converter:
+    """Return the converter of a dataclass, given those of its fields."""
+    declared = dataclasses.fields(kind)
+    makers: dict[str, Any] = {
+        one.name: partial(deepcopy, one.default) if one.default_factory is _MISSING else one.default_factory
+        for one in declared
+        if one.default is not _MISSING or one.default_factory is not _MISSING
+    }
+    shape = Shape(kind, name_of(kind), tuple(fields), _defaults(fields, makers))
+    read = _object_reader(shape, fields, [one.name for one in declared if one.init and one.name not in makers])
+    later = [one.name for one in declared if not one.init]
+    writers = [(name, f".{name}", one.plain, one.encode) for name, one in fields.items()]
+    names, has_dict = frozenset(fields), any("__dict__" in vars(one) for one in kind.__mro__)
+    shared = _shared_attributes(kind) if stored else {}
+    # Assignments bypass the constructor, which may reject or change them on reading.
+    reads_back = _has_own_constructor(kind) or bool(shared)
+    checks_attributes = stored and has_dict
+
+    def encode(value: Any) -> Any:
+        if type(value) is not kind:  # a subclass would lose its class and its own fields
+            raise unexpected(kind.__name__, value)
+        written = {}
+        for name, step, plain, write in writers:
+            one = getattr(value, name, _MISSING)
+            written[name] = one if type(one) is plain else within(step, write, one)
+        active = visitor.get()
+        if reads_back or (checks_attributes and not names.issuperset(value.__dict__)):
+            if active is None:
+                verify(value, written)
+            else:
+                visiting(IGNORE_UNKNOWN, verify, value, written)
+        if active is not None:
+            active.encoded(shape, value, written)
+        return written
+
+    def verify(value: Any, written: Any) -> None:
+        copy = decode(written)
+        if not stored:
+            return
+        for name, step, _, write in writers:
+            mine, other = getattr(value, name), getattr(copy, name, _MISSING)
+            if mine != other and within(step, write, mine) != within(step, write, other):
+                raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", step)
+        for name in sorted({*(value.__dict__ if has_dict else ()), *shared} - names):
+            if not _is_restored(kind, name, getattr(value, name), getattr(copy, name, _MISSING)):
+                problem = f"it is not a field of {kind.__name__}, so it would not be saved; give it a type annotation"
+                raise Mismatch(problem, f".{name}")
+
+    def decode(value: Any) -> Any:
+        given, unknown = read(value)
+        assigned = {name: given.pop(name) for name in later if name in given} if later else None
+        try:
+            made = kind(**given)
+        except Exception as error:  # from __post_init__
+            raise Mismatch(f"{kind.__name__}() raised {type(error).__name__}") from error
+        if assigned:
+            for name, field in assigned.items():
+                object.__setattr__(made, name, field)
+        if shared and has_dict:
+            for name in shared.keys() - vars(made).keys():
+                vars(made)[name] = deepcopy(shared[name])
+        if (active := visitor.get()) is not None:
+            active.decoded(shape, made, unknown)
+        return made
+
+    return Converter(encode, decode, shape=shape)
+
+
+def _has_own_constructor(kind: Any) -> bool:
+    """Return whether creating a dataclass may do anything but assign its arguments to its fields."""
+    fields = dataclasses.fields(kind)
+    members = (inspect.getattr_static(kind, one.name, None) for one in fields)
+    code = getattr(kind.__init__, "__code__", None)
+    return (
+        hasattr(kind, "__post_init__")
+        or code is None
+        or not code.co_filename.startswith("<string>")  # not generated
+        or inspect.signature(kind).parameters.keys() != {one.name for one in fields if one.init}
+        or (kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen)
+        or any(inspect.isdatadescriptor(one) and not isinstance(one, MemberDescriptorType) for one in members)
+    )
+
+
+def _shared_attributes(kind: Any) -> dict[str, Any]:
+    """Return copies of the containers that look like fields but have no annotation, such as ``tags = []``.
+
+    All instances, and so all actors, would share them. Each instance that is read gets its own instead.
+    """
+    annotated = {name for one in kind.__mro__ for name in inspect.get_annotations(one)}
+    found = {}
+    for name in dir(kind):
+        value = inspect.getattr_static(kind, name, None)
+        if type(value) in (list, dict, set) and not (name in annotated or name.isupper() or name.startswith("_")):
+            with suppress(Exception):  # it holds objects that cannot be state
+                if (copy := deepcopy(value)) == value:
+                    found[name] = copy
+    return found
+
+
+def _is_restored(kind: type, name: str, mine: Any, other: Any) -> bool:
+    """Return whether an attribute that is not a field is derived from the fields, so that reading restores it."""
+    if isinstance(inspect.getattr_static(kind, name, None), cached_property):
+        return True
+    has_no_value = _compares_by_identity(mine) and not hasattr(mine, "__dict__")  # such as a lock
+    try:
+        return bool(mine == other or (type(mine) is type(other) and (has_no_value or _have_equal_parts(mine, other))))
+    except (TypeError, ValueError):  # an array, whose comparison has no truth value
+        return type(mine) is type(other)
+
+
+def _compares_by_identity(value: Any) -> bool:
+    return not any("__eq__" in vars(kind) for kind in type(value).__mro__[:-1])
+
+
+def _have_equal_parts(mine: Any, other: Any) -> bool:
+    """Compare two helper objects of a class without ``__eq__``, one level deep."""
+    if not _compares_by_identity(mine) or isinstance(mine, Enum):
+        return False
+    simple = (str, int, float, bool, list, dict, set, type(None))
+    return all(vars(other).get(name) == one for name, one in vars(mine).items() if type(one) in simple)
+
+
+def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
+    """Return the converter of a ``NamedTuple``, an array whose last items may be missing if they have defaults."""
+    makers = {name: partial(deepcopy, default) for name, default in kind._field_defaults.items()}
+    shape = Shape(kind, name_of(kind), tuple(fields), _defaults(fields, makers))
+    items = [(f"[{index}]", one) for index, one in enumerate(fields.values())]
+    count = len(items)
+
+    def encode(value: Any) -> Any:
+        if not isinstance(value, (list, tuple)) or len(value) != count:
+            raise unexpected(f"{count} items", value)
+        written = [
+            one if type(one) is item.plain else within(step, item.encode, one)
+            for (step, item), one in zip(items, value, strict=True)
+        ]
+        if (active := visitor.get()) is not None:
+            active.encoded(shape, value, written)
+        return written
+
+    def decode(value: Any) -> Any:
+        active = visitor.get()
+        is_array = isinstance(value, (list, tuple))
+        if not is_array or len(value) < count - len(makers) or (len(value) > count and active is None):
+            raise unexpected(f"{count} items", value)
+        if type(value) is not list:
+            _check_tag(shape, value)
+        given = [
+            one if type(one) is item.plain else within(step, item.decode, one)
+            for (step, item), one in zip(items, value, strict=False)
+        ]
+        if len(given) < count:
+            given += [makers[name]() for name in kind._fields[len(given) :]]
+        made = kind._make(given)
+        if active is not None:
+            active.decoded(shape, made, list(value[count:]) or None)
+        return made
+
+    return Converter(encode, decode, shape=shape)
+
+
+def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
+    """Return the converter of a ``TypedDict``. Its values have no class, so they are never tagged."""
+    shape, required = Shape(kind, ""), [name for name in fields if name in kind.__required_keys__]
+    read = _object_reader(shape, fields, required)
+    write = _object_reader(shape, {name: one._replace(decode=one.encode) for name, one in fields.items()}, required)
+
+    def encode(value: Any) -> Any:
+        if isinstance(value, dict) and not value.keys() <= fields.keys():
+            raise Mismatch(f"{kind.__name__} has no field {next(one for one in value if one not in fields)!r:.80}")
+        written = write(value)[0]
+        if (active := visitor.get()) is not None:
+            active.encoded(shape, value, written)
+        return written
+
+    def decode(value: Any) -> Any:
+        made, unknown = read(value)
+        if (active := visitor.get()) is not None:
+            active.decoded(shape, made, unknown)
+        return made
+
+    return Converter(encode, decode, shape=shape)
+
+
+def of_message(kind: Any, *, stored: bool) -> Converter:
+    """Return the converter of a protobuf message to and from ProtoJSON."""
+    shape = Shape(kind, name_of(kind))
+    values = (dict, list, str, int, float, bool)  # well-known types are not objects
+    if issubclass(kind, betterproto2.Message):
+        to_json, from_json = kind.to_dict, kind.from_dict
+        names = {one.name for one in dataclasses.fields(kind)}
+    else:
+        google = import_module("google.protobuf.json_format")
+        to_json, names = google.MessageToDict, set()
+
+        def from_json(value: Any, **options: bool) -> Any:
+            return google.ParseDict(value, kind(), **options)
+
+    write = checked(kind.__name__, (kind,), to_json)
+    read = checked(kind.__name__, values, from_json, None)
+    read_known = checked(kind.__name__, values, partial(from_json, ignore_unknown_fields=True), None)
+
+    def encode(value: Any) -> Any:
+        written = write(value)
+        if stored:
+            read(written)  # assignments to a message are not checked
+            for name in getattr(value, "__dict__", ()) if names else ():
+                if name not in names and not name.startswith("_"):
+                    raise Mismatch(f"it is not a field of {kind.__name__}, so it would not be saved", f".{name}")
+            if not names:
+                written = _sorted(written)  # equal messages must give equal text, and Google's maps have no order
+        if (active := visitor.get()) is not None:
+            active.encoded(shape, value, written)
+        return written
+
+    def decode(value: Any) -> Any:
+        if type(value) is not dict or INLINE in value:
+            _check_tag(shape, value)
+            if isinstance(value, dict):
+                value = {name: one for name, one in value.items() if name != INLINE}
+        active, unknown = visitor.get(), None
+        try:
+            made = read(value)
+        except Mismatch:
+            if active is None:
+                raise
+            made = read_known(value)
+            unknown = None if active is IGNORE_UNKNOWN else MessageRest(value, write(made))
+        if active is not None:
+            active.decoded(shape, made, unknown)
+        return made
+
+    return Converter(encode, decode, shape=shape)
+
+
+def _sorted(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _sorted(value[name]) for name in sorted(value)}
+    return [_sorted(one) for one in value] if isinstance(value, list) else value

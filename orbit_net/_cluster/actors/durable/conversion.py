@@ -1,0 +1,112 @@
+"""The terms that all conversions between Python values and JSON values share. No I/O."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+Result = TypeVar("Result")
+
+
+class Mismatch(ValueError):
+    """A value does not fit its annotation. The message gives its path and type, but never the value."""
+
+    def __init__(self, problem: str, path: str = "") -> None:
+        super().__init__(problem)
+        self.problem = problem
+        self.path = path
+
+    def __str__(self) -> str:
+        return f"{self.path}: {self.problem}" if self.path else self.problem
+
+
+@dataclass(eq=False, slots=True)
+class Shape:
+    """A dataclass, ``NamedTuple``, ``TypedDict`` or protobuf message.
+
+    ``fields`` is None if its JSON need not have every field. ``defaults`` returns the JSON of the default values.
+    """
+
+    kind: type
+    name: str
+    fields: tuple[str, ...] | None = None
+    defaults: Callable[[], Mapping[str, Any]] = field(default=dict)
+
+
+class Converter(NamedTuple):
+    """The two directions for one annotation. Both raise :class:`Mismatch`.
+
+    Both return a value of exactly the type ``plain`` unchanged, so they need not be called for it.
+    """
+
+    encode: Callable[[Any], Any]
+    decode: Callable[[Any], Any]
+    plain: type | None = None
+    shape: Shape | None = None
+
+
+class Visitor:
+    """Is called for each object with a :class:`Shape`. Without a visitor, unknown fields are an error."""
+
+    __slots__ = ()
+
+    def decoded(self, shape: Shape, value: Any, unknown: Any) -> None:
+        """Receive a new object, and the JSON of the fields that its class does not have, or None."""
+
+    def encoded(self, shape: Shape, value: Any, written: Any) -> None:
+        """Receive an object and its JSON, which may be changed in place."""
+
+    def keeps_unknown(self) -> bool:
+        """Return whether unknown fields have been read that must not be lost."""
+        return False
+
+
+IGNORE_UNKNOWN: Final = Visitor()
+
+visitor: Final[ContextVar[Visitor | None]] = ContextVar("orbit_net_visitor", default=None)
+
+
+def visiting(active: Visitor | None, convert: Callable[..., Result], *arguments: Any) -> Result:
+    """Call ``convert`` with a visitor, or with none."""
+    token = visitor.set(active)
+    try:
+        return convert(*arguments)
+    finally:
+        visitor.reset(token)
+
+
+def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
+    """Convert a part of a value, and prepend ``step`` to the path of a mismatch."""
+    try:
+        return convert(value)
+    except Mismatch as error:
+        raise type(error)(error.problem, step + error.path) from None
+    except RecursionError:
+        raise Mismatch("the value is circular, or nested too deeply", step) from None
+
+
+def unexpected(expected: str, value: Any) -> Mismatch:
+    """Return the error for a value of the wrong type."""
+    return Mismatch(f"expected {expected}, got {'None' if value is None else type(value).__name__}")
+
+
+def checked(
+    name: str, kinds: tuple[type, ...], convert: Callable[[Any], Any] | None = None, excluded: type | None = bool
+) -> Callable[[Any], Any]:
+    """Return a function that accepts instances of ``kinds`` except those of ``excluded``, and converts them."""
+
+    def check(value: Any) -> Any:
+        if not isinstance(value, kinds) or type(value) is excluded:
+            raise unexpected(name, value)
+        try:
+            return value if convert is None else convert(value)
+        except Mismatch:
+            raise
+        except Exception as error:  # constructors and parsers raise many kinds, whose texts quote the value
+            raise Mismatch(f"the {type(value).__name__} is not a valid {name}") from error
+
+    return check

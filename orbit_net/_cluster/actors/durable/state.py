@@ -1,0 +1,196 @@
+"""An actor's state as text, and the object that one turn makes of it. No I/O.
+
+Only the text outlives a turn. Each turn decodes an object of its own, so the next turn sees exactly what a new
+activation would, a failed turn leaves nothing behind, and no object is shared with another turn or actor.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import re
+from enum import Enum, auto
+from typing import Any, Final, NamedTuple
+
+from orbit_net._base.strict_json import read_json, write_unicode_json
+from orbit_net._cluster.actors.durable import tags
+from orbit_net._cluster.actors.durable.assignments import Watch
+from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
+from orbit_net._cluster.actors.durable.values import Converters
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_ESCAPED_PAIR: Final = re.compile(r"(?<!\\)(?:\\\\)*\\ud[89ab]..\\ud[c-f]")
+_MAX_REPORTED: Final = 256
+"""Maximum unknown fields and attributes that are logged per actor class."""
+
+
+class Defaults(Enum):
+    """Whether a state's text has default values that its record does not have yet."""
+
+    NONE = auto()
+    CONSTANT = auto()
+    """They are saved by the first turn that changes or assigns anything."""
+    GENERATED = auto()
+    """They differ each time, like a new UUID, so the first turn that sees them saves them."""
+
+
+class StoredState(NamedTuple):
+    """The JSON of a state in the current schema, and that of its tags or nothing."""
+
+    text: str
+    tags: str = ""
+    defaults: Defaults = Defaults.NONE
+
+
+def stored_json(value: Any) -> str:
+    """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
+    try:
+        text = write_unicode_json([[[value]]])[3:-3]
+    except ValueError as error:
+        raise Mismatch(str(error), _path_of_invalid(value)) from None
+    if "\\ud" in text and _ESCAPED_PAIR.search(text):
+        raise Mismatch("two surrogate code points would be read as one character", _path_of_invalid(value))
+    return text
+
+
+def _path_of_invalid(value: Any) -> str:
+    """Return the path of the field that JSON cannot hold, down to the first array."""
+    for name, part in value.items() if isinstance(value, dict) else ():
+        try:
+            stored_json(part)
+        except Mismatch as error:
+            return f".{name:.80}{error.path}"
+        except RecursionError:
+            return f".{name:.80}"
+    return ""
+
+
+class StateCodec:
+    """Converts the state of one actor class. Its methods raise :class:`Mismatch`."""
+
+    def __init__(self, kind: type, actor_name: str) -> None:
+        self._kind = kind
+        self._actor_name = actor_name
+        self._encode, self._decode, *_ = Converters(stored=True).of(kind)
+        self._default = self.write(kind())
+        self._reported: set[str] = set()
+
+    def write(self, state: Any, unknown: UnknownFields | None = None, original: Any = None) -> StoredState:
+        """Return the text of a state. ``unknown`` has the fields that were read with ``original``."""
+        before = tags.latest[0]
+        if unknown is None or not unknown.keeps_unknown():
+            written = within("state", self._encode, state)
+        else:
+            written = within("state", lambda one: unknown.encode_state(self._encode, original, one), state)
+        text = within("state", stored_json, written)
+        tree = None if tags.latest[0] is before else tags.tags_of(written)
+        return StoredState(text, "" if tree is None else within("state", stored_json, tree))
+
+    def read(self, stored: StoredState, unknown: UnknownFields | None = None) -> Any:
+        """Return a new object. Without ``unknown``, a field that the class does not have is an error."""
+        data = read_json(stored.text)
+        if stored.tags:
+            data = tags.with_tags(data, read_json(stored.tags))
+        if unknown is None:
+            return within("state", self._decode, data)
+        return visiting(unknown, within, "state", self._decode, data)
+
+    def default(self) -> StoredState:
+        """Return the state of an actor that has none stored."""
+        stored = self.write(self._kind())
+        return stored._replace(defaults=Defaults.CONSTANT if stored == self._default else Defaults.GENERATED)
+
+    def completed(self, data: Any) -> StoredState:
+        """Return the JSON value of a record as the class would write it: checked, tagged and with all defaults."""
+        stored = self._rewritten(data)
+        try:
+            is_complete = stored.text == write_unicode_json(data)
+        except (TypeError, ValueError):  # from upgrade_state
+            is_complete = False
+        if is_complete:
+            return stored
+        return stored._replace(defaults=Defaults.CONSTANT if stored == self._rewritten(data) else Defaults.GENERATED)
+
+    def _rewritten(self, data: Any) -> StoredState:
+        unknown = UnknownFields()
+        state = visiting(unknown, within, "state", self._decode, data)
+        for name in sorted(unknown.names()):
+            if self._is_new(name):
+                text = "the stored state of %s has the unknown field %s, which is kept as it is"
+                _log.warning(text, self._actor_name, name)
+        return self.write(state, unknown, state)
+
+    def report_references(self, actor: object, state: Any) -> None:
+        """Log the attributes of an actor that refer to a part of a turn's state. Each name is checked once."""
+        if vars(actor).keys() <= self._reported:
+            return
+        for name, value in vars(actor).items():
+            if self._is_new(name) and _is_part(value, state):
+                text = "%s keeps a part of its state in self.%s; changes through it in later turns are not saved"
+                _log.warning(text, self._actor_name, name)
+
+    def _is_new(self, name: str) -> bool:
+        is_new = name not in self._reported and len(self._reported) < _MAX_REPORTED
+        if is_new:
+            self._reported.add(name)
+        return is_new
+
+
+def _is_part(part: Any, state: Any) -> bool:
+    """Return whether ``part`` is a container or dataclass within ``state``."""
+    if not (isinstance(part, (list, dict, set)) or dataclasses.is_dataclass(part)):
+        return False
+    left = [state]
+    while left:
+        value = left.pop()
+        if value is part:
+            return True
+        if isinstance(value, (list, tuple, dict)):
+            left += value.values() if isinstance(value, dict) else value
+        elif dataclasses.is_dataclass(value):
+            left += [getattr(value, field.name, None) for field in dataclasses.fields(value)]
+    return False
+
+
+class WorkingState:
+    """The state object of one turn. ``unknown`` has the unknown fields of the turn's arguments, if there are any."""
+
+    __slots__ = ("_codec", "_original", "_stored", "_watch", "replaced", "unknown", "value")
+
+    def __init__(self, codec: StateCodec, stored: StoredState | None, unknown: UnknownFields | None) -> None:
+        self._codec = codec
+        # A default goes through its text too: a factory may return an object that others have.
+        self._stored = stored = stored or codec.default()
+        self._watch: Watch | None = None
+        self.replaced = False
+        """Whether the turn has assigned the state as a whole."""
+        if stored.defaults is Defaults.CONSTANT:
+            unknown = unknown or UnknownFields()
+        try:
+            self.value = codec.read(stored, unknown)
+        except Mismatch:
+            if unknown is not None:
+                raise
+            unknown = UnknownFields()
+            self.value = codec.read(stored, unknown)
+        if unknown is not None and stored.defaults is Defaults.CONSTANT:
+            self._watch = Watch(unknown.objects)
+        self.unknown = unknown
+        self._original = self.value
+
+    def changed(self, *, may_save: bool) -> StoredState | None:
+        """Return the state if it has to be saved. Without ``may_save``, only if its content differs."""
+        new, old = self._codec.write(self.value, self.unknown, self._original), self._stored
+        if new.text != old.text or new.tags != old.tags:
+            return new
+        if old.defaults is Defaults.NONE or not may_save:
+            return None
+        is_assigned = self.replaced or (self._watch is not None and self._watch.assigned)
+        return new if is_assigned or old.defaults is Defaults.GENERATED else None
+
+    def close(self) -> None:
+        """Stop watching for assignments."""
+        if self._watch is not None:
+            self._watch.close()

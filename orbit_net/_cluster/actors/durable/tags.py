@@ -1,0 +1,102 @@
+"""Tags: the parts of a value that its JSON does not show. No I/O.
+
+A tag is the class of a union member, the time zone of a time, or ``tuple`` for a tuple without an annotation. In memory
+it is an attribute of the JSON value. In a record or a header, all tags form a tree *beside* the value, which a reader
+that does not know it ignores. A node of that tree is a tag, an array with a node or null for each item, or an object
+with the tag in ``is``, the nodes of fields in ``.name``, and those of items in ``items``.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+INLINE: Final = "$type"
+"""The field that names the class inside an object, where another member of its union has the same fields."""
+_TUPLE: Final = "tuple"
+
+
+class _Dict(dict[str, Any]):
+    __slots__ = ("fields", "tag")
+
+
+class _List(list[Any]):
+    __slots__ = ("tag",)
+
+
+class _Text(str):
+    pass
+
+
+_TAGGED: Final[dict[type, Any]] = {dict: _Dict, list: _List, str: _Text}
+_LEAVES: Final = frozenset({str, int, float, bool, type(None)})
+
+latest: Final = [object()]
+"""Its item is replaced for each new tag. If an encoding leaves it as it is, the result need not be searched for any."""
+
+
+def tagged(value: Any, tag: str) -> Any:
+    """Return a JSON object, array or string with a tag. Other values cannot have one."""
+    kind = _TAGGED.get(type(value))
+    if kind is None:
+        return value
+    value = kind(value)
+    value.tag, latest[0] = tag, object()
+    return value
+
+
+def tag_of(value: Any) -> str | None:
+    """Return the tag of a JSON value, or None."""
+    if isinstance(value, dict) and type(inline := value.get(INLINE)) is str:
+        return inline
+    return getattr(value, "tag", None) if isinstance(value, (_Dict, _List, _Text)) else None
+
+
+def tags_of(value: Any) -> Any:
+    """Return the tree of a JSON value's tags, or None if it has none."""
+    tag = value.tag if isinstance(value, (_Dict, _List, _Text)) else None  # type: ignore[union-attr]
+    inside: Any = None
+    if isinstance(value, dict):
+        for name, one in value.items():
+            if type(one) not in _LEAVES and (node := tags_of(one)) is not None:
+                inside = inside or {}
+                inside[f".{name}"] = node
+        return tag if inside is None else inside if tag is None else {"is": tag, **inside}
+    if isinstance(value, (list, tuple)):
+        tag = _TUPLE if isinstance(value, tuple) else tag
+        if not _LEAVES.issuperset(map(type, value)) and any(nodes := [*map(tags_of, value)]):
+            return nodes if tag is None else {"is": tag, "items": nodes}
+    return tag
+
+
+def with_tags(value: Any, tree: Any) -> Any:
+    """Put the tags of :func:`tags_of` into a parsed value, in place. Nodes of another shape are ignored."""
+    tag, items = tree, tree
+    if isinstance(tree, dict):
+        tag, items = tree.get("is"), tree.get("items")
+        if isinstance(value, dict):
+            for name, node in tree.items():
+                if name[:1] == "." and name[1:] in value:
+                    value[name[1:]] = with_tags(value[name[1:]], node)
+    if isinstance(items, list) and isinstance(value, list) and len(items) == len(value):
+        value = [one if node is None else with_tags(one, node) for one, node in zip(value, items, strict=True)]
+    if not isinstance(tag, str):
+        return value
+    if tag == _TUPLE and isinstance(value, list):
+        return tuple(value)
+    value = tagged(value, tag)
+    if isinstance(value, _Dict):
+        value.fields = frozenset(value)  # type: ignore[attr-defined]
+    return value
+
+
+def is_reshaped(value: Any) -> bool:
+    """Return whether a tagged object has other fields than it was read with, so that its tag may be outdated."""
+    return isinstance(value, _Dict) and INLINE not in value and value.keys() != getattr(value, "fields", value.keys())
+
+
+def inlined(value: Any) -> Any:
+    """Return a copy of a JSON value in which each tagged object names its class."""
+    if isinstance(value, dict):
+        fields = {name: inlined(one) for name, one in value.items()}
+        return {INLINE: tag_of(value), **fields} if isinstance(value, _Dict) else fields
+    return [inlined(one) for one in value] if isinstance(value, (list, tuple)) else value

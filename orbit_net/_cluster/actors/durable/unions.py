@@ -1,0 +1,147 @@
+"""The converter of a union. A value keeps its member by a tag; one without is read by its fields. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._cluster.actors.durable.classes import renamed
+from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Mismatch, unexpected, visiting, visitor
+from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._cluster.actors.durable.conversion import Converter, Shape
+
+
+class Ambiguous(Mismatch):
+    """A value without a tag fits several members equally well."""
+
+
+class UnionConverter:
+    """Converts the values of two or more ``members``, whose classes write tags. ``stored`` is for state."""
+
+    def __init__(self, members: Sequence[Converter], names: str, *, stored: bool) -> None:
+        self._members = members
+        self._names = names
+        self._stored = stored
+        classes = [(one, one.shape) for one in members if one.shape is not None and one.shape.name]
+        counts = Counter(shape.name for _, shape in classes)
+        self._by_kind = {shape.kind: one for one, shape in classes}
+        self._by_name = {shape.name: one for one, shape in classes if counts[shape.name] == 1}
+        self._contested = {shape.kind for one, shape in classes if any(_may_read(other, one) for other in members)}
+        """The classes whose JSON might be taken for another member's."""
+
+    def encode(self, value: Any) -> Any:
+        """Return the JSON of a value."""
+        member = self._by_kind.get(type(value))
+        written = self._encode_first(value) if member is None else member.encode(value)
+        shape = None if member is None else member.shape
+        if shape is None or shape.name not in self._by_name or tag_of(written) is None:
+            if not self._reads_as(written if self._stored else _untagged(written), value):
+                raise self._misread(value)
+        elif shape.kind in self._contested and not self._reads_as_class(_untagged(written), shape.kind):
+            # Readers that get no tags must not take it for the other member.
+            if isinstance(written, dict):
+                written[INLINE] = shape.name
+            elif not self._stored:
+                raise self._misread(value)
+        return written
+
+    def _encode_first(self, value: Any) -> Any:
+        for member in self._members:
+            try:
+                return member.encode(value)
+            except Mismatch:
+                continue
+        raise unexpected(self._names, value)
+
+    def _misread(self, value: Any) -> Mismatch:
+        return Mismatch(f"the {type(value).__name__} would be read as another member of {self._names}")
+
+    def _reads_as(self, written: Any, value: Any) -> bool:
+        try:
+            return bool(visiting(IGNORE_UNKNOWN, self.decode, written) == value)
+        except Ambiguous:
+            return False
+
+    def _reads_as_class(self, written: Any, kind: type) -> bool:
+        """Return whether ``kind`` is both the first member that fits, which 0.2.0 reads, and the only best one."""
+        try:
+            fits = visiting(None, self._fits, written)
+            return not fits or (type(fits[0][1]) is kind and self._best(fits, written) is fits[0])
+        except Ambiguous:
+            return False
+
+    def decode(self, value: Any) -> Any:
+        """Return the value of the tagged member, or else of the member that fits best."""
+        tag = None if isinstance(value, str) else tag_of(value)
+        member = self._by_name.get(tag or "")
+        if member is not None and not is_reshaped(value):
+            return member.decode(value)
+        # A member that lacks some of the fields is the last resort.
+        fits = self._fits(value) if visitor.get() is None else visiting(None, self._fits, value)
+        if not fits and visitor.get() is not None:
+            fits = visiting(IGNORE_UNKNOWN, self._fits, value)
+        if not fits and member is None:
+            raise unexpected(self._names, value) if tag is None else renamed(tag, self._names)
+        try:
+            if fits:
+                member, decoded = self._best(fits, value)
+                if visitor.get() is None:
+                    return decoded
+        except Ambiguous:
+            if member is None:
+                raise
+        assert member is not None
+        return member.decode(value)
+
+    def _fits(self, value: Any) -> list[tuple[Converter, Any]]:
+        """Return the members that can read a value, each with its result, up to the first that has no fixed fields."""
+        fits = []
+        for member in self._members:
+            try:
+                fits.append((member, member.decode(value)))
+            except Ambiguous:
+                raise
+            except Mismatch:
+                continue
+            if member.shape is None or member.shape.fields is None:
+                break
+        return fits
+
+    def _best(self, fits: list[tuple[Converter, Any]], value: Any) -> tuple[Converter, Any]:
+        """Choose the member with exactly the value's fields, or the only one that fits."""
+        fixed = [(fit, shape) for fit in fits if (shape := fit[0].shape) and shape.fields is not None]
+        exact = [(fit, shape) for fit, shape in fixed if _is_exact(shape, value)]
+        # A caller without the classes may leave out defaults, and gets the first member that fits.
+        best = exact or (fixed if self._stored else fixed[:1])
+        if len(best) > 1:
+            names = " and ".join(shape.kind.__name__ for _, shape in best)
+            advice = f'name its class in the field "{INLINE}"' + (" with upgrade_state" if self._stored else "")
+            raise Ambiguous(f"it fits both {names}; {advice}")
+        return best[0][0] if best else fits[0]
+
+
+def _is_exact(shape: Shape, value: Any) -> bool:
+    fields = shape.fields or ()
+    return value.keys() == set(fields) if isinstance(value, dict) else len(value) == len(fields)
+
+
+def _may_read(reader: Converter, writer: Converter) -> bool:
+    """Return whether one member might accept the JSON of another, which is a class."""
+    if reader is writer or reader.plain is not None:
+        return False
+    mine, other = reader.shape, writer.shape
+    if mine is None or other is None or mine.fields is None or other.fields is None:
+        return True
+    return issubclass(other.kind, tuple) or set(other.fields) <= set(mine.fields)
+
+
+def _untagged(written: Any) -> Any:
+    try:
+        return read_json(write_json(written))
+    except ValueError as error:
+        raise Mismatch(str(error)) from None

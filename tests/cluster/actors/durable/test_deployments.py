@@ -1,0 +1,330 @@
+"""Stored data keeps its meaning when classes change, in a deployment and in a rollback."""
+
+from copy import deepcopy
+from dataclasses import dataclass, field, make_dataclass, replace
+from types import new_class
+from typing import NamedTuple, TypedDict
+
+import anyio
+import betterproto2
+import pytest
+
+from orbit_net.actors import Actor, stored_as
+from orbit_net.errors import ConfigurationError, InvocationFailed
+from support.scripted_actors import run, scripted
+from support.wallets import Purse, ScriptedStore, Wallet, nodes
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def store():
+    return ScriptedStore()
+
+
+@pytest.fixture
+def deploy(actor_cluster, store):
+    """Return a function that starts a version of an actor class on the same store, and returns a proxy."""
+
+    async def start(kind, **options):
+        return (await actor_cluster(kind, store=store)).actor(kind, **options)
+
+    return start
+
+
+def holder(annotation, **members):
+    return scripted(make_dataclass("Holder", [("value", annotation | None, None)]), **members)
+
+
+async def put(actor, value):
+    await run(actor, lambda self: setattr(self.state, "value", value))
+
+
+async def get(actor):
+    return await run(actor, lambda self: self.state.value)
+
+
+Charge = make_dataclass("Charge", [("amount", int)])
+Refund = make_dataclass("Refund", [("amount", int), ("reason", str)])
+NewCharge = make_dataclass("Charge", [("amount", int), ("reason", str, "")])
+NewRefund = make_dataclass("Refund", [("amount", int), ("reason", str), ("by", str, "")])
+
+
+# --- unions ---
+
+
+@pytest.mark.parametrize(("charge", "refund"), [(NewCharge, Refund), (Charge, NewRefund), (NewCharge, NewRefund)])
+async def test_union_member_keeps_its_class_in_a_deployment_and_a_rollback(deploy, charge, refund):
+    old, new = holder(list[Charge | Refund]), holder(list[charge | refund])
+    await put(await deploy(old), [Charge(100), Refund(30, "damaged")])
+    actor = await deploy(new)
+    await run(actor, lambda self: self.state.value.append(charge(1)))
+    assert await get(actor) == [charge(100), refund(30, "damaged"), charge(1)]
+    assert await get(await deploy(old)) == [Charge(100), Refund(30, "damaged"), Charge(1)]
+
+
+async def test_record_without_tags_is_read_by_its_exact_fields(deploy, store):
+    store.put("Box", {"format": 1, "schema": 1, "state": {"value": [{"amount": 1}, {"amount": 2, "reason": "x"}]}})
+    wide = make_dataclass("Charge", [("amount", int), ("reason", str, ""), ("note", str, "")])
+    assert await get(await deploy(holder(list[wide | Refund]))) == [wide(1), Refund(2, "x")]
+    with pytest.raises(InvocationFailed, match=r"state\.value\[1\]: it fits both Charge and Refund; name its class"):
+        await get(await deploy(holder(list[NewCharge | Refund])))
+
+    def upgrade_state(cls, data, version):
+        data["value"][1]["$type"] = "Refund"
+        return data
+
+    kind = holder(list[NewCharge | Refund], schema_version=2, upgrade_state=classmethod(upgrade_state))
+    assert await get(await deploy(kind)) == [NewCharge(1), Refund(2, "x")]
+
+
+async def test_tags_are_beside_the_state_unless_the_first_member_would_take_the_value(deploy, store):
+    await put(await deploy(holder(list[Charge | Refund])), [Charge(1), Refund(2, "x")])
+    stored = store.document("Box")
+    assert stored["state"] == {"value": [{"amount": 1}, {"amount": 2, "reason": "x"}]}
+    assert (stored["format"], stored["tags"]) == (1, {".value": ["Charge", "Refund"]})
+    await put(await deploy(holder(list[NewCharge | Refund])), [Refund(2, "y")])
+    assert store.document("Box")["state"] == {"value": [{"amount": 2, "reason": "y", "$type": "Refund"}]}
+
+
+async def test_upgrade_may_move_a_member_or_turn_it_into_another(deploy):
+    def upgrade_state(cls, data, version):
+        data["value"][0]["reason"] = "converted"
+        return {"value": data["value"][::-1]}
+
+    await put(await deploy(holder(list[Charge | Refund])), [Charge(1), Refund(2, "x")])
+    wide = make_dataclass("Charge", [("amount", int), ("note", str, "")])
+    kind = holder(list[wide | NewRefund], schema_version=2, upgrade_state=classmethod(upgrade_state))
+    assert await get(await deploy(kind)) == [NewRefund(2, "x"), NewRefund(1, "converted")]
+
+
+@pytest.mark.parametrize("annotation", [Charge, Charge | int])
+async def test_member_that_the_class_lacks_is_an_error(deploy, annotation):
+    await put(await deploy(holder(Charge | Refund)), Refund(2, "x"))
+    with pytest.raises(InvocationFailed, match=r"state\.value: .*written as 'Refund'.*@stored_as\('Refund'\)"):
+        await get(await deploy(holder(annotation)))
+
+
+async def test_members_inside_containers_and_named_tuples_keep_their_class(deploy):
+    point, size = (NamedTuple(name, [("x", int), ("y", int)]) for name in ("Point", "Size"))
+    actor = await deploy(holder(list[NewCharge] | list[Refund] | point | size))
+    for value in ([Refund(1, "x")], [NewCharge(1, "x")], size(1, 2)):
+        await put(actor, value)
+        assert repr(await get(actor)) == repr(value)
+
+
+def till(charge):
+    async def add(self, entry):
+        self.state.notes.append(type(entry).__name__)
+        return entry
+
+    add.__annotations__ = {"entry": charge | Refund, "return": charge | Refund}
+    return new_class("Till", (Actor[Purse],), exec_body=lambda namespace: namespace.update(add=add))
+
+
+@pytest.mark.parametrize("caller", [Charge, NewCharge])
+async def test_argument_and_result_keep_their_class_between_versions(virtual_time, caller):
+    async with nodes(till(NewCharge)) as both:
+        for entry in (caller(1), Refund(2, "x")):
+            assert await both.client.actor(till(caller)).add(entry) == entry
+        assert both.store.document("Till")["state"]["notes"] == ["Charge", "Refund"]
+        with pytest.raises(InvocationFailed, match="fits both"):
+            await both.client.ref("Till").invoke("add", {"amount": 1, "reason": "x"})
+
+
+# --- unknown fields ---
+
+
+def shop(*, new, **options):
+    """Return the classes of one version; the new one has a further field in each."""
+    extra = [("extra", str, "")] * new
+    line = make_dataclass("Line", [("item", str), ("count", int), *extra], **options)
+    mode = make_dataclass("Mode", [("level", int, 0), ("on", bool, True), *extra], **options)
+    state = make_dataclass(
+        "Cart", [("lines", list[line], field(default_factory=list)), ("mode", mode | None, None), *extra]
+    )
+    return scripted(state), state, line, mode
+
+
+def set_line(index, make):
+    return lambda self, line: self.state.lines.__setitem__(index, make(self.state.lines[index], line))
+
+
+@pytest.mark.parametrize("options", [{}, {"frozen": True, "slots": True}])
+@pytest.mark.parametrize(
+    ("change", "lines"),
+    [
+        (lambda self, line: self.state.lines.reverse(), [("rice", "2"), ("tea", "1")]),
+        (lambda self, line: self.state.lines.insert(0, line("oil", 1)), [("oil", ""), ("tea", "1"), ("rice", "2")]),
+        (lambda self, line: self.state.lines.pop(0), [("rice", "2")]),
+        (set_line(0, lambda old, line: replace(old, count=7)), [("tea", "1"), ("rice", "2")]),
+        (set_line(0, lambda old, line: line("oil", 1)), [("oil", ""), ("rice", "2")]),
+        (
+            lambda self, line: setattr(self.state, "lines", [replace(one, count=9) for one in self.state.lines[1:]]),
+            [("rice", "2")],
+        ),
+        (
+            lambda self, line: setattr(self, "state", replace(deepcopy(self.state), lines=[])),
+            [],
+        ),
+        (
+            lambda self, line: setattr(self.state, "mode", replace(self.state.mode, level=4)),
+            [("tea", "1"), ("rice", "2")],
+        ),
+    ],
+)
+async def test_old_code_keeps_unknown_fields_with_their_objects(deploy, store, caplog, options, change, lines):
+    (new, state, line, mode), (old, _, old_line, _) = shop(new=True, **options), shop(new=False, **options)
+    value = state([line("tea", 1, "1"), line("rice", 1, "2")], mode(3, True, "m"), "root")
+    await run(await deploy(new), lambda self: setattr(self, "state", value))
+    actor = await deploy(old)
+    assert set(await run(actor, lambda self: vars(self.state))) == {"lines", "mode"}
+    assert len(store.commits) == 1
+    await run(actor, lambda self: change(self, old_line))
+    await run(actor, lambda self: self.state)
+    assert len(store.commits) == 2
+    found = await run(await deploy(new), lambda self: self.state)
+    assert ([(one.item, one.extra) for one in found.lines], found.mode.extra, found.extra) == (lines, "m", "root")
+    assert caplog.text.count("has the unknown field Line.extra") == 1
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class NewPoint(NamedTuple):
+    x: int
+    y: int = 7
+
+
+async def test_named_tuple_and_typed_dict_may_gain_a_field(deploy):
+    row, new_row = TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int}, total=False)
+    old, new = holder(tuple[list[Point], row]), holder(tuple[list[NewPoint], new_row])
+    await put(await deploy(old), ([Point(1)], {"a": 1}))
+    assert await get(await deploy(new)) == ([NewPoint(1, 7)], {"a": 1})
+    await put(await deploy(new), ([NewPoint(1, 2)], {"a": 1, "b": 2}))
+    await run(
+        await deploy(old), lambda self: (self.state.value[0].insert(0, Point(0)), self.state.value[1].update(a=5))
+    )
+    assert await get(await deploy(new)) == ([NewPoint(0, 7), NewPoint(1, 2)], {"a": 5, "b": 2})
+
+
+def messages(*, new):
+    def message(name, fields):
+        extra = [("extra_note", str, betterproto2.field(9, betterproto2.TYPE_STRING))] * new
+        return make_dataclass(name, fields + extra, bases=(betterproto2.Message,), eq=False, repr=False)
+
+    item = message("Item", [("name", str, betterproto2.field(1, betterproto2.TYPE_STRING))])
+    return message(
+        "Basket", [("items", list[item], betterproto2.field(1, betterproto2.TYPE_MESSAGE, repeated=True))]
+    ), item
+
+
+async def test_old_code_keeps_unknown_fields_of_protobuf_messages(deploy, store):
+    (new, item), (old, old_item) = messages(new=True), messages(new=False)
+    await run(await deploy(scripted(new)), lambda self: setattr(self, "state", new([item("a", "1"), item("b")], "2")))
+    actor = await deploy(scripted(old))
+    await run(actor, lambda self: setattr(self.state.items[0], "name", "c"))
+    await run(actor, lambda self: self.state.items.insert(0, old_item("d")))
+    found = await run(await deploy(scripted(new)), lambda self: self.state)
+    assert found == new([item("d"), item("c", "1"), item("b")], "2")
+
+
+async def test_set_whose_items_differ_only_in_unknown_fields_is_an_error(deploy):
+    (_, _, line, _), (_, _, old_line, _) = shop(new=True, frozen=True), shop(new=False, frozen=True)
+    await put(await deploy(holder(set[line])), {line("tea", 1, "a"), line("tea", 1, "b")})
+    with pytest.raises(InvocationFailed, match="differ only in fields"):
+        await get(await deploy(holder(set[old_line])))
+
+
+# --- arguments and idempotency keys ---
+
+
+def account(payment, *, express=False):
+    state = make_dataclass("Paid", [("payments", list[payment], field(default_factory=list))])
+
+    async def pay(self, payment):
+        self.state.payments.append(payment)
+        return len(self.state.payments)
+
+    async def pay_express(self, payment, express=False):
+        return await pay(self, payment)
+
+    method = pay_express if express else pay
+    method.__annotations__ = {"payment": payment}
+    return new_class("Account", (Actor[state],), exec_body=lambda namespace: namespace.update(pay=method))
+
+
+Payment = make_dataclass("Payment", [("amount", int), ("currency", str, "EUR")])
+NewPayment = make_dataclass("Payment", [("amount", int), ("note", str, ""), ("currency", str, "EUR")])
+
+
+async def test_old_node_stores_the_unknown_fields_of_a_new_callers_argument(virtual_time):
+    async with nodes(account(Payment)) as both:
+        await both.client.actor(account(NewPayment)).pay(NewPayment(5, "gift"))
+        assert both.store.document("Account")["state"]["payments"] == [{"amount": 5, "currency": "EUR", "note": "gift"}]
+        with pytest.raises(InvocationFailed, match="Payment has no field 'curency'"):
+            await both.client.ref("Account").invoke("pay", {"amount": 5, "curency": "USD"})
+
+
+@pytest.mark.parametrize("from_0_2_0", [False, True])
+@pytest.mark.parametrize("caller", [Payment, NewPayment])
+async def test_repeated_key_is_recognised_after_a_class_gains_a_field(virtual_time, store, caller, from_0_2_0):
+    async with nodes(account(Payment), store=store) as both:
+        assert await both.client.actor(account(Payment), idempotency_key="k").pay(Payment(5)) == 1
+    if from_0_2_0:
+        stored = store.document("Account")
+        del stored["keys"]["notes"]
+        store.put("Account", stored)
+    async with nodes(account(NewPayment, express=True), store=store) as both:
+        keyed = both.client.actor(account(caller), idempotency_key="k")
+        assert await keyed.pay(caller(5)) == 1
+        for other in (caller(6), caller(5, currency="USD")):
+            with pytest.raises(InvocationFailed, match="already used"):
+                await keyed.pay(other)
+
+
+async def test_repeated_key_is_recognised_after_a_rollback(deploy):
+    new = await deploy(account(NewPayment, express=True), idempotency_key="k")
+    assert await new.pay(NewPayment(5), express=False) == 1
+    with pytest.raises(InvocationFailed, match="already used"):
+        await new.pay(NewPayment(5, "gift"))
+    assert await (await deploy(account(Payment), idempotency_key="k")).pay(Payment(5)) == 1
+
+
+# --- renamed classes ---
+
+
+@stored_as("Wallet")
+class Account(Wallet):
+    pass
+
+
+class Savings(Account):
+    pass
+
+
+async def test_renamed_class_keeps_its_state_and_reminders(actor_cluster, store):
+    old = await actor_cluster(Wallet, store=store)
+    await old.actor(Wallet, "ann").deposit(100)
+    await old.actor(Wallet, "ann").promise(1)
+    await old.aclose()
+    new = await actor_cluster(Account, Savings, store=store)
+    await anyio.sleep(61)
+    assert [await new.actor(kind, "ann").balance() for kind in (Account, Wallet, Savings)] == [101, 101, 0]
+
+
+async def test_renamed_union_member_keeps_its_values(deploy):
+    @stored_as("Refund")
+    @dataclass
+    class Credit:
+        amount: int
+        reason: str
+
+    await put(await deploy(holder(Charge | Refund)), Refund(2, "x"))
+    assert await get(await deploy(holder(NewCharge | Credit))) == Credit(2, "x")
+
+
+def test_stored_as_without_a_name_is_rejected():
+    with pytest.raises(ConfigurationError, match="former name"):
+        stored_as(Savings)

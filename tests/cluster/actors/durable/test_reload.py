@@ -1,0 +1,266 @@
+"""Each turn sees exactly what a new activation would load, or the turn before it fails and names the field."""
+
+import json
+import threading
+from dataclasses import InitVar, dataclass, field, make_dataclass
+from datetime import datetime, time, timedelta, tzinfo
+from functools import cached_property
+from typing import Any
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import anyio
+import pytest
+
+from orbit_net.actors import Actor, reentrant
+from orbit_net.errors import InvocationFailed
+from orbit_net.proto.orbit.shared import NodeIdProto
+from support.scripted_actors import Scripted, run, scripted
+from support.wallets import ScriptedStore
+
+pytestmark = pytest.mark.anyio
+
+PARIS = ZoneInfo("Europe/Paris")
+BASIC = ["read"]
+
+
+@dataclass
+class User:
+    roles: list[str] = field(default_factory=list)
+    granted: list[str] = field(default_factory=lambda: BASIC)
+    limit: int = 100
+    paid = False
+    labels = []  # noqa: RUF012 - the mistake that is tested
+
+
+class Users(Scripted[User]):
+    async def on_activate(self):
+        self.roles = self.state.roles
+
+
+def fail():
+    raise InvocationFailed("not allowed")
+
+
+async def test_failed_turn_leaves_nothing_through_a_kept_reference_or_a_shared_object(actor_cluster, caplog):
+    cluster, shared = await actor_cluster(Users), ["read"]
+    ann, bob = cluster.actor(Users, "ann"), cluster.actor(Users, "bob")
+    for user in (ann, bob):
+        await run(user, lambda self: setattr(self.state, "roles", shared))
+    for reach in (lambda self: self.roles, lambda self: self.state.roles, lambda self: shared):
+        with pytest.raises(InvocationFailed, match="not allowed"):
+            await run(ann, lambda self, reach=reach: (reach(self).append("admin"), fail()))
+    assert [await run(user, lambda self: self.state.roles) for user in (ann, bob)] == [["read"]] * 2
+    assert "Users keeps a part of its state in self.roles" in caplog.text
+
+
+async def test_default_that_a_factory_shares_is_copied(actor_cluster):
+    cluster = await actor_cluster(Users)
+    await run(cluster.actor(Users, "ann"), lambda self: self.state.granted.append("admin"))
+    assert await run(cluster.actor(Users, "bob"), lambda self: self.state.granted) == BASIC == ["read"]
+
+
+@pytest.mark.parametrize(
+    ("change", "name"),
+    [
+        (lambda state: setattr(state, "paid", True), "paid"),
+        (lambda state: setattr(state, "limt", 5), "limt"),
+        (lambda state: state.labels.append("a"), "labels"),
+    ],
+)
+async def test_attribute_that_is_not_a_field_fails_the_turn(actor_cluster, change, name):
+    ann = (await actor_cluster(Users)).actor(Users, "ann")
+    with pytest.raises(InvocationFailed, match=rf"nothing was saved.*state\.{name}: it is not a field of User"):
+        await run(ann, lambda self: change(self.state))
+    assert await run(ann, lambda self: (self.state.paid, self.state.labels)) == (False, [])
+
+
+@dataclass
+class Email:
+    address: str
+
+    def __post_init__(self):
+        self.address = self.address.lower()
+
+
+@dataclass
+class Scaled:
+    size: int
+    factor: InitVar[int]
+
+
+class Rules(tzinfo):
+    def utcoffset(self, moment):
+        return None if moment is None else timedelta(hours=1)
+
+
+def changed(value, **fields):
+    vars(value).update(fields)
+    return value
+
+
+def holder(annotation):
+    return scripted(make_dataclass("Holder", [("value", annotation | None, None)]))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "reason"),
+    [
+        (dict[str, Any], {"by_year": {2027: 1}}, "a key of type int would be read as a string"),
+        (list[Any], [[{None: 1}]], r"\[0\]\[0\]: a key of type NoneType"),
+        (float, 2**60 + 1, "too many digits"),
+        (int, 10**5000, "digits"),
+        (timedelta, timedelta.max, "too long"),
+        (timedelta, timedelta(days=999_999, microseconds=1), "too long"),
+        (str, "\ud83d" + "\ude00", "surrogate"),
+        (time, time(9, tzinfo=Rules()), "time zone"),
+        (Email, changed(Email(""), address="Ann@x"), r"\.address: the constructor of Email would change it"),
+        (Scaled, Scaled(1, 2), r"Scaled\(\) raised TypeError"),
+        (NodeIdProto, NodeIdProto(key=5), "not a valid NodeIdProto"),
+        (NodeIdProto, changed(NodeIdProto(), kye="a"), r"\.kye: it is not a field"),
+    ],
+    ids=lambda one: getattr(one, "__name__", ""),
+)
+async def test_value_that_would_be_read_differently_fails_the_turn(actor_cluster, annotation, value, reason):
+    kind = holder(annotation)
+    actor = (await actor_cluster(kind)).actor(kind)
+    with pytest.raises(InvocationFailed, match=rf"nothing was saved.*state\.value.*{reason}"):
+        await run(actor, lambda self: setattr(self.state, "value", value))
+    assert await run(actor, lambda self: self.state.value) is None
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (datetime, datetime(2027, 1, 4, 9, tzinfo=PARIS)),
+        (datetime, datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=PARIS)),
+        (datetime, datetime(2027, 3, 28, 2, 30, tzinfo=PARIS)),
+        (list[time], [time(9, tzinfo=PARIS)]),
+        (dict[str, Any], {"seen": [(1, ("a", 2.0))], "is": (), "items": [None]}),
+        (str, "é \u2028 \0 \ud800 \\ud83d\\ude00 \U0001f600"),
+    ],
+    ids=lambda one: getattr(one, "__name__", ""),
+)
+async def test_value_is_the_same_in_the_next_turn_and_after_a_restart(actor_cluster, annotation, value):
+    kind, store = holder(annotation), ScriptedStore()
+    cluster = await actor_cluster(kind, store=store)
+    await run(cluster.actor(kind), lambda self: setattr(self.state, "value", value))
+    for _ in range(2):
+        assert repr(await run(cluster.actor(kind), lambda self: self.state.value)) == repr(value)
+        await cluster.restart()
+    assert len(store.commits) == 1
+
+
+@dataclass
+class Meetings:
+    times: list[datetime] = field(default_factory=list)
+
+
+class Calendar(Actor[Meetings]):
+    async def plan(self, start: datetime) -> None:
+        self.set_reminder("again", self._again, start, after=1)
+        self.set_timer("again", self._again, start, after=0.1)
+
+    async def _again(self, start: datetime) -> None:
+        self.state.times.append(start + timedelta(days=180))
+
+    async def times(self) -> list[str]:
+        return [one.isoformat() for one in self.state.times]
+
+
+async def test_time_zone_of_an_argument_reaches_timers_and_reminders(actor_cluster):
+    cluster = await actor_cluster(Calendar)
+    await cluster.actor(Calendar).plan(start=datetime(2027, 1, 4, 9, tzinfo=PARIS))
+    await anyio.sleep(0.5)
+    await cluster.restart(downtime=1)
+    await anyio.sleep(1)
+    assert await cluster.actor(Calendar).times() == ["2027-07-03T09:00:00+02:00"] * 2
+
+
+@dataclass
+class Derived:
+    items: list[int] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.lock, self.kind = threading.Lock(), "list"
+
+    @cached_property
+    def total(self):
+        return sum(self.items)
+
+
+async def test_attributes_that_reading_restores_are_allowed(actor_cluster):
+    kind = scripted(Derived)
+    actor = (await actor_cluster(kind)).actor(kind)
+    await run(actor, lambda self: (self.state.total, self.state.items.append(2)))
+    assert await run(actor, lambda self: self.state.total) == 2
+    with pytest.raises(InvocationFailed, match=r"state\.kind: it is not a field"):
+        await run(actor, lambda self: setattr(self.state, "kind", "set"))
+
+
+@dataclass(slots=True)
+class Limits:
+    daily: int = 5
+
+
+@dataclass
+class Plan:
+    name: str = "free"
+    limits: Limits = field(default_factory=Limits)
+
+
+@pytest.mark.parametrize("stored", [None, {"name": "free"}])
+@pytest.mark.parametrize(
+    "assign",
+    [
+        lambda self: setattr(self.state, "name", "free"),
+        lambda self: setattr(self.state.limits, "daily", 5),
+        lambda self: setattr(self, "state", Plan()),
+    ],
+)
+async def test_assigned_default_is_saved_and_a_read_writes_nothing(actor_cluster, assign, stored):
+    kind, store = scripted(Plan), ScriptedStore()
+    if stored:
+        store.put("Box", {"format": 1, "schema": 1, "state": stored})
+    actor = (await actor_cluster(kind, store=store)).actor(kind)
+    assert await run(actor, lambda self: (self.state, Plan("other").name)) == (Plan(), "other")
+    assert store.commits == []
+    await run(actor, assign)
+    await run(actor, assign)
+    assert (len(store.commits), store.document("Box")["state"]) == (1, {"name": "free", "limits": {"daily": 5}})
+    assert "__setattr__" not in {*vars(Plan), *vars(Limits)}
+
+
+@dataclass
+class Identified:
+    id: UUID = field(default_factory=uuid4)
+
+
+class Order(Actor[Identified]):
+    async def identify(self) -> UUID:
+        return self.state.id
+
+    @reentrant
+    async def peek(self) -> UUID:
+        return self.state.id
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+async def test_generated_default_is_saved_by_the_first_turn_that_sees_it(actor_cluster, has_record):
+    store = ScriptedStore()
+    if has_record:
+        store.put("Order", {"format": 1, "schema": 1, "state": {}})
+    cluster = await actor_cluster(Order, store=store)
+    await cluster.actor(Order).peek()
+    first = await cluster.actor(Order).identify()
+    await cluster.restart()
+    assert (await cluster.actor(Order).identify(), len(store.commits)) == (first, 1)
+
+
+async def test_state_may_have_512_kib_of_utf8(actor_cluster):
+    kind, store = holder(str), ScriptedStore()
+    actor = (await actor_cluster(kind, store=store)).actor(kind)
+    await run(actor, lambda self: setattr(self.state, "value", "é" * 262_100))
+    assert json.loads(store.records["Box"].data.decode())["state"]["value"] == "é" * 262_100
+    with pytest.raises(InvocationFailed, match=r"take 5244\d\d bytes; the limit is 524288"):
+        await run(actor, lambda self: setattr(self.state, "value", "é" * 262_200))
