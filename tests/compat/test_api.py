@@ -35,8 +35,8 @@ def write_lines(path, lines):
     path.write_text("".join(f"{line}\n" for line in sorted(lines)), "utf-8")
 
 
-def test_both_first_releases_are_listed():
-    assert {"api-18dab76.txt", "api-3c412de.txt"} <= {path.name for path in LISTS if read_lines(path)}
+def test_every_release_is_listed():
+    assert {"api-18dab76.txt", "api-3c412de.txt", "api-0.2.0.txt"} <= {path.name for path in LISTS if read_lines(path)}
 
 
 @pytest.mark.parametrize("path", LISTS, ids=lambda path: path.stem)

@@ -84,7 +84,7 @@ def item_with_every_field(messages):
     )
 
 
-@pytest.mark.parametrize("release", ["18dab76", "3c412de"])
+@pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745"])
 async def test_async_stub_and_reflection(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     async with Channel(address) as channel:
@@ -107,7 +107,7 @@ async def test_async_stub_and_reflection(package, messages, address):
         assert b"Trade" in response.file_descriptor_response.file_descriptor_proto[0]
 
 
-@pytest.mark.parametrize("release", ["3c412de"])  # 18dab76 generated no blocking stubs
+@pytest.mark.parametrize("release", ["3c412de", "491ac745"])  # 18dab76 generated no blocking stubs
 async def test_blocking_stub(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     two = [item(count=1), item(count=2)]

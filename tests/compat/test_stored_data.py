@@ -49,6 +49,8 @@ pytestmark = pytest.mark.anyio
 
 QUICK = RaftConfig(tick=0.002, heartbeat_interval=0.004, election_timeout=(0.01, 0.02))
 RESEND, ASK = TransactionConfig(resend_initial=0.01), ParticipantConfig(ask_initial=0.01)
+SAME_CONTENT = ["3c412de", "491ac745"]
+"""Releases whose data sets hold the same values."""
 OLD_IDS = [TransactionId(each.id, NODE, each.created_at) for each in IDS]
 
 
@@ -86,7 +88,9 @@ async def connect(stack, resolver, node, hosts):
 
 VALUES = {
     "18dab76": {f"k{n}": n for n in range(50)},
-    "3c412de": {f"key-{n}": n for n in range(47)} | {"größe": {"list": [1, 2.5, None, True], "text": "€ 😀"}},
+    **dict.fromkeys(
+        SAME_CONTENT, {f"key-{n}": n for n in range(47)} | {"größe": {"list": [1, 2.5, None, True], "text": "€ 😀"}}
+    ),
 }
 
 
@@ -169,12 +173,13 @@ async def test_votes_of_18dab76_commit_with_a_decision_and_abort_without(tmp_pat
         assert [node.state(actor) for actor in (TEXT, account("-7"), KEYLESS)] == [4, 5, 2]
 
 
-async def test_a_stored_decision_of_3c412de_reaches_the_participant_in_doubt(tmp_path):
+@pytest.mark.parametrize("release", SAME_CONTENT)
+async def test_a_stored_decision_reaches_the_participant_in_doubt(tmp_path, release):
     class Account:
         def initial(self, actor):
             return {"balance": 100}
 
-    folder, resolver = unpack("3c412de", tmp_path) / "transactions", StaticNodeResolver([])
+    folder, resolver = unpack(release, tmp_path) / "transactions", StaticNodeResolver([])
     coordinator, participant = (
         TransactionNode(NodeId(name), resolver, directory=folder / name, config=RESEND, participant_config=ASK)
         for name in ("coordinator", "participant")
@@ -225,8 +230,9 @@ async def assert_keys(address):
             assert (response.granted_ttl, response.keys) == (3600, [key])
 
 
-async def test_a_key_space_snapshot_of_3c412de_has_its_keys_and_leases(tmp_path):
-    keyspace = read_backup(unpack("3c412de", tmp_path) / "keys.snapshot")
+@pytest.mark.parametrize("release", SAME_CONTENT)
+async def test_a_key_space_snapshot_has_its_keys_and_leases(tmp_path, release):
+    keyspace = read_backup(unpack(release, tmp_path) / "keys.snapshot")
     async with (
         single_member(keyspace) as raft,
         KeyspaceServer(raft, keyspace, addresses={}) as etcd,
@@ -236,8 +242,9 @@ async def test_a_key_space_snapshot_of_3c412de_has_its_keys_and_leases(tmp_path)
 
 
 @pytest.mark.slow
-async def test_a_node_of_3c412de_starts_with_its_configuration_keys_and_accounts(tmp_path):
-    folder = unpack("3c412de", tmp_path) / "node"
+@pytest.mark.parametrize("release", SAME_CONTENT)
+async def test_a_node_starts_with_its_configuration_keys_and_accounts(tmp_path, release):
+    folder = unpack(release, tmp_path) / "node"
     config = NodeConfig.load(folder / "node.toml", environment={"ORBIT_NET_NODE_LISTEN": "127.0.0.1:0"})
     async with runpy.run_path(str(folder / "ledger.py"))["new_node"](config) as node:
         await node.wait_ready()
@@ -259,8 +266,9 @@ async def bank(folder, name, backup=None):
 
 
 @pytest.mark.slow
-async def test_a_key_space_snapshot_of_3c412de_is_restored(tmp_path):
-    async with bank(unpack("3c412de", tmp_path), "new", "keys.snapshot") as node:
+@pytest.mark.parametrize("release", SAME_CONTENT)
+async def test_a_key_space_snapshot_is_restored(tmp_path, release):
+    async with bank(unpack(release, tmp_path), "new", "keys.snapshot") as node:
         await assert_keys(node.address)
 
 
