@@ -250,6 +250,7 @@ class OrbitNode(Openable):
         for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
             self._tasks.start_soon(task)
         self._tasks.start_soon(self._join, info)
+        self._tasks.start_soon(self._parts.unhosted.run)
         if self.raft is not None:
             self._tasks.start_soon(self._watch_raft, self.raft)
             self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)

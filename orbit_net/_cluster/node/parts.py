@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.homes import HomeDirectory
 from orbit_net._cluster.node.state import NodeStore
+from orbit_net._cluster.node.unhosted import UnhostedTypes
 from orbit_net._rpc.transport.address import TcpAddress
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError
@@ -49,6 +50,7 @@ class NodeParts:
     raft: RaftConsensus | None
     keyspace: KeyspaceServer | None
     store: NodeStore
+    unhosted: UnhostedTypes
     metrics: Metrics
     state_machine: StateMachine | IncrementalStateMachine | None
 
@@ -97,6 +99,7 @@ def new_parts(
         raft=raft,
         keyspace=keyspace,
         store=store,
+        unhosted=UnhostedTypes(config, directory, homes, store),
         metrics=metrics,
         state_machine=machine,
     )

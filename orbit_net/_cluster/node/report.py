@@ -58,6 +58,7 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
         degraded=parts.homes.degraded(),
+        warnings=parts.unhosted.warnings(),
         raft=None if parts.raft is None else _raft(parts.raft),
         members=_members(parts),
         links=_links(counted["grpc.client.call.duration"], links),

@@ -134,6 +134,13 @@ class NodeStore:
         is_unused = self.kind is StoreKind.SQLITE and sqlite_file(self._config) is None
         return None if is_unused or self.kind is StoreKind.KEYSPACE else self.database
 
+    async def existing(self) -> BatchedStore | None:
+        """Return the durable store, unless a read would create it. Raises :class:`StorageError`."""
+        store = self.database
+        if store is not None and isinstance(store.backend, EtcdBackend):
+            return store if await store.backend.exists() else None
+        return self.outside_raft
+
     def set_address(self, address: str) -> None:
         """Record where the node listens."""
         self._address = address

@@ -156,11 +156,20 @@ class EtcdBackend:
         except OrbitError as error:
             raise StorageError(f"cannot read from {self.name}: {error}") from error
 
+    async def _open(self) -> None:
+        async with self._opening:
+            self._opened = self._opened or await (await self._new_client()).open()
+
+    async def exists(self) -> bool:
+        """Return whether a format is recorded. Unlike :meth:`prepare`, this writes nothing."""
+        with self._translated():
+            await self._open()
+            return bool((await self._client.range(self._keys.format)).kvs)
+
     async def prepare(self) -> None:
         """Record the format, or check it."""
         with self._translated():
-            async with self._opening:
-                self._opened = self._opened or await (await self._new_client()).open()
+            await self._open()
             # Read first: a store that is full rejects any transaction with a put.
             pairs = (await self._client.range(self._keys.format)).kvs
             if not pairs:

@@ -132,7 +132,7 @@ def _troubles(nodes: Sequence[NodeFigures]) -> Iterator[Row]:
     for node in nodes:
         if not node.answers:
             yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
-        for reason in (*node.not_ready, *node.degraded, *node.slow_turns):
+        for reason in (*node.not_ready, *node.degraded, *node.slow_turns, *node.warnings):
             yield Row([Cell(node.name), Cell(reason, tone=Tone.WARNING)])
         if node.in_doubt:
             text = f"{count(node.in_doubt)} transactions in doubt, the oldest for {age(node.oldest_in_doubt)}"

@@ -72,6 +72,8 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
             yield "slow turn", Cell(turn, tone=Tone.WARNING)
     for reason in report.degraded:
         yield "degraded", Cell(reason, tone=Tone.WARNING)
+    for warning in report.warnings:
+        yield "warning", Cell(warning, tone=Tone.WARNING)
     if (raft := report.raft) is not None:
         yield "role", Cell(f"{raft.role} in term {raft.term}, leader {raft.leader or 'unknown'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))

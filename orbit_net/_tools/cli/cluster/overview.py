@@ -40,6 +40,7 @@ class NodeFigures:
     slow_turns: Sequence[str] = ()
     degraded: Sequence[str] = ()
     """Why transactional state is unavailable."""
+    warnings: Sequence[str] = ()
     uptime: float | None = None
     role: str | None = None
     term: int | None = None
@@ -110,6 +111,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         not_ready=report.not_ready,
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         degraded=report.degraded,
+        warnings=report.warnings,
         uptime=known(report.uptime),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),

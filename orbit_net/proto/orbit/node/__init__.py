@@ -213,6 +213,9 @@ class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=d
     degraded: "list[str]" = _pb.field(20, "string", repeated=True)
     """Why transactional state is unavailable although the node may be ready, a reason each."""
 
+    warnings: "list[str]" = _pb.field(21, "string", repeated=True)
+    """Problems that need an operator but do not affect the node, such as stored actors of a type that no node hosts."""
+
 
 @dataclass(eq=False, repr=False)
 class HandOverRequest(_pb.Message, name="orbit.node.HandOverRequest", pool=default_message_pool):

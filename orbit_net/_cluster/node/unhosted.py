@@ -1,0 +1,142 @@
+"""Finds and reports actor types that have state or reminders in the store, and that no node hosts.
+
+The usual cause is a renamed class: its actors start empty under the new name, and the old reminders never fire.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from math import inf
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+import anyio
+
+from orbit_net._base.strict_json import read_json
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
+    from orbit_net._cluster.node.homes import HomeDirectory
+    from orbit_net._cluster.node.state import NodeStore
+    from orbit_net._cluster.state.store import Record, StateStore
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+_WARNING: Final = (
+    "no node hosts the actor type %s, which has %s in the state store: "
+    "register its class, or if that was renamed, decorate it with @stored_as(%r)"
+)
+_POLL: Final = 5.0
+"""Seconds between two checks of the cached directory, and before the first: a program may register types late."""
+_GRACE: Final = 120.0
+"""Seconds for which a missing node, or one that no longer hosts a type, is assumed to be starting."""
+_RESCAN: Final = 3_600.0
+"""Seconds between two scans of the store while the hosted types stay the same."""
+_RETRY: Final = 60.0
+"""Seconds until a failed scan is repeated."""
+_MAX_TOMBSTONES: Final = 16
+"""Records without state that are skipped per type. A type with more is reported, since later ones may have state."""
+_INDEX_PAGE: Final = 256
+_LAST: Final = "\x7f"
+"""A character that sorts after every character of an ID."""
+
+
+def _type_of(actor: str) -> str:
+    return unquote(actor.partition("/")[0])
+
+
+def _is_tombstone(record: Record) -> bool:
+    try:
+        return record.due is None and read_json(record.data)["state"] is None
+    except (ValueError, TypeError, KeyError):
+        return False
+
+
+async def unhosted_types(store: StateStore, hosted: Collection[str]) -> set[str]:
+    """Return the stored types that are not in ``hosted``, by a skip scan with about one read per type.
+
+    The IDs ``Type/key`` are adjacent, but ``Type`` may be apart from them: ``Type.Other/key`` sorts in between.
+    """
+    found, tombstones, after = set[str](), Counter[str](), ""
+    # An edit of the store may leave an ID that is not even UTF-8. It must not make the scan repeat.
+    while (page := await store.scan(after=after, limit=1)) and page[0].actor > after:
+        after = page[0].actor
+        if after.startswith("#"):  # the runtime's own records
+            after = max(after, f"#{_LAST}")
+            continue
+        name = _type_of(after)
+        if name not in hosted:
+            if tombstones[name] < _MAX_TOMBSTONES and _is_tombstone(page[0]):
+                tombstones[name] += 1
+                continue
+            found.add(name)
+        prefix, slash, _ = after.partition("/")
+        if slash:
+            after = max(after, f"{prefix}/{_LAST}")
+    return found
+
+
+class UnhostedTypes:
+    """Compares the store's types with the directory's: soon after the start, when the latter change, and hourly."""
+
+    def __init__(
+        self, config: NodeConfig, directory: PeerDirectory | JoinedDirectory, homes: HomeDirectory, store: NodeStore
+    ) -> None:
+        self._knows_members = config.directory.kind != "etcd" or bool(config.peers)
+        self._directory = directory
+        self._homes = homes
+        self._store = store
+        self._found: dict[str, str] = {}
+        """The result of the last scan: what the store has of each type."""
+
+    def warnings(self) -> list[str]:
+        """Return a message for each type that the last scan found, and that is still not hosted."""
+        hosted = self._hosted()
+        return [_WARNING % (name, what, name) for name, what in self._found.items() if name not in hosted]
+
+    def _hosted(self) -> set[str]:
+        return {name for node in self._directory.nodes for name in node.capabilities.addressable_types}
+
+    def _is_complete(self) -> bool:
+        """Return whether all nodes of the cluster are known to be in the directory."""
+        return self._knows_members and self._homes.addresses.keys() <= {node.id for node in self._directory.nodes}
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        last_hosted: dict[str, float] = {}
+        scanned: set[str] = set()
+        joined, next_scan = inf, 0.0
+        while True:
+            joined = inf if self._directory.trouble else min(joined, anyio.current_time())
+            await anyio.sleep(_POLL)
+            if joined == inf or self._directory.trouble:
+                continue
+            now = anyio.current_time()
+            last_hosted |= dict.fromkeys(self._hosted(), now)
+            hosted = {name for name, seen in last_hosted.items() if now - seen < _GRACE}
+            if (hosted != scanned or now >= next_scan) and (self._is_complete() or now - joined >= _GRACE):
+                scanned, next_scan = hosted, now + _RESCAN
+                try:
+                    await self._scan(hosted)
+                except StorageError as error:
+                    _log.debug("failed to check the state store for actor types that no node hosts: %s", error)
+                    next_scan = now + _RETRY
+
+    async def _scan(self, hosted: Collection[str]) -> None:
+        store = await self._store.existing()
+        if store is None or not (names := await unhosted_types(store, hosted)):
+            self._found = {}
+            return
+        # Undelivered reminders stay at the start of the index, so only its first page is read.
+        overdue = {_type_of(entry.actor) for entry in await store.due(int(time.time() * 1_000), limit=_INDEX_PAGE)}
+        found = {name: "overdue reminders" if name in overdue else "records" for name in sorted(names)}
+        for name, what in found.items():
+            if what != self._found.get(name):
+                _log.warning(_WARNING, name, what, name)
+        self._found = found
