@@ -1,9 +1,6 @@
-"""Three nodes of the previous release are replaced one by one with the current code under load."""
+"""Three nodes of release 0.1.0 are replaced one by one with the current code under load."""
 
-import io
 import json
-import subprocess
-import tarfile
 from collections import Counter
 from itertools import cycle
 from pathlib import Path
@@ -19,10 +16,10 @@ from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import PutRequest, RequestOp, TxnRequest
 from support.patience import HANG
+from support.releases import check_out
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
-ROOT = Path(__file__).parents[2]
 RELEASE = "3c412de"
 SHOP = "scripts/demonstration/shop.py"
 CARTS = b"/carts/"
@@ -52,15 +49,7 @@ def anyio_backend():
 @pytest.fixture
 def release(tmp_path):
     """A folder with the package and the demo application of the release."""
-    try:
-        archive = subprocess.run(["git", "archive", RELEASE, "orbit_net", SHOP], cwd=ROOT, capture_output=True)
-    except FileNotFoundError:
-        pytest.skip("git is not installed")
-    if archive.returncode:
-        pytest.skip(f"commit {RELEASE} is not in the git history: {archive.stderr.decode().strip()}")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path / RELEASE, filter="data")
-    return tmp_path / RELEASE
+    return check_out(RELEASE, tmp_path / RELEASE, SHOP)
 
 
 class Client:

@@ -1,0 +1,137 @@
+"""Three nodes of release 0.2.0 are replaced one by one with the current code, while durable actors are under load."""
+
+import shutil
+from collections import defaultdict
+from datetime import datetime, timedelta
+from itertools import count, pairwise
+from random import Random
+
+import anyio
+import pytest
+from administration.cluster import Cluster
+
+import orbit_net
+from orbit_net.actors import connect
+from support import upgrade_app
+from support.patience import HANG
+from support.releases import check_out
+from support.upgrade_app import TEXT, ZONE, Account, Charge, Refund
+
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+
+RELEASE, OLD, NEW = "491ac745", "0.2.0", orbit_net.__version__
+PAYERS = [f"payer é{number}" for number in range(8)]
+PAYEES = [f"payee 中{number}" for number in range(8)]
+CALLERS = 4
+PAUSE = 0.05
+"""Seconds between two calls of one caller, which leaves the nodes enough CPU to start."""
+
+
+@pytest.fixture
+def anyio_backend():
+    """The nodes run on both event loops; the test itself needs only one."""
+    return "asyncio"
+
+
+class Ledger:
+    """Makes the calls, and records outside the cluster what each account must hold. Any failed call fails the test."""
+
+    def __init__(self, client):
+        self.stopping = False
+        self._client = client
+        self._numbers = count()
+        self._entries = defaultdict(list)
+        self._results = []
+        self._keyed = []
+
+    def account(self, name, key=None):
+        return self._client.actor(Account, name, timeout=HANG, idempotency_key=key)
+
+    async def call_until_stopped(self, random):
+        while not self.stopping:
+            number = next(self._numbers)
+            payer, payee = PAYERS[number % len(PAYERS)], random.choice(PAYEES)
+            at = datetime(2026, 1, 1, 12, tzinfo=ZONE) + timedelta(days=7 * number)  # with and without DST
+            entry = random.choice([Charge, Refund])(number, at, TEXT)
+            method = random.choice(["enter", "forward", "transfer"])
+            key = random.choice([None, f"{TEXT} {number}"])
+            arguments = (entry,) if method == "enter" else (payee, entry)
+            position = await getattr(self.account(payer, key), method)(*arguments)
+            for name in (payer, *arguments[:-1]):
+                self._entries[name].append(entry)
+            self._results.append((payer, position, number))
+            if key is not None:
+                self._keyed.append((payer, key, method, arguments, position))
+            await anyio.sleep(PAUSE)
+
+    async def repeat_keyed_calls(self, last=None):
+        """Repeat the ``last`` calls that had an idempotency key, or all of them."""
+        for payer, key, method, arguments, position in self._keyed[-(last or 0) :]:
+            assert await getattr(self.account(payer, key), method)(*arguments) == position
+
+    async def wait_for_progress(self):
+        """Wait until every payer has another entry, and its reminder has fired again."""
+        for name, before in {name: await self.account(name).read() for name in PAYERS}.items():
+            while True:
+                book = await self.account(name).read()
+                if len(book.entries) > len(before.entries) and len(book.ticks) > len(before.ticks):
+                    break
+                await anyio.sleep(PAUSE)
+
+    async def wait_for_handover(self, earlier, later):
+        """Wait until a payer and a payee have each been saved by one release, and next by the other."""
+        for names in (PAYERS, PAYEES):
+            while not any([(earlier, later) in pairwise((await self.account(one).read()).versions) for one in names]):
+                await anyio.sleep(PAUSE)
+
+    async def verify(self):
+        def comparable(entries):
+            return [(entry, entry.at.utcoffset()) for entry in sorted(entries, key=lambda entry: entry.number)]
+
+        books = {name: await self.account(name).read() for name in PAYERS + PAYEES}
+        for name, book in books.items():
+            assert comparable(book.entries) == comparable(self._entries[name])
+            assert book.changed.isoformat() == "2026-07-01T12:00:00+02:00"
+            assert (book.versions[0], book.versions[-1]) == (OLD, NEW)
+        for payer, position, number in self._results:
+            assert books[payer].entries[position].number == number
+        for payer, payee in zip(PAYERS, PAYEES, strict=True):
+            ticks = books[payer].ticks
+            assert books[payee].ticks == ticks == [f"{TEXT} {number}" for number in range(len(ticks))]
+
+
+async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
+    release = check_out(RELEASE, tmp_path / RELEASE)
+    shutil.copy(upgrade_app.__file__, tmp_path)
+    with Cluster(tmp_path, application="upgrade_app:Account", lease=5) as cluster, anyio.fail_after(2 * HANG):
+        cluster.configure("abc", "abc")
+        cluster.start("abc", release=release)
+        await cluster.wait("abc")
+        async with connect(list(map(cluster.address, "abc"))) as client:
+            ledger = Ledger(client)
+
+            async def settle():
+                await ledger.repeat_keyed_calls(last=16)
+                await ledger.wait_for_progress()
+
+            for payer, payee in zip(PAYERS, PAYEES, strict=True):
+                await ledger.account(payer).subscribe(payee)
+            async with anyio.create_task_group() as tasks:
+                for seed in range(CALLERS):
+                    tasks.start_soon(ledger.call_until_stopped, Random(seed))
+                await settle()
+                # The second restart of a hands its actors back to the old nodes.
+                for name, handover in zip("aabc", [(OLD, NEW), (NEW, OLD), None, None], strict=True):
+                    await cluster.stop(name)
+                    cluster.start(name)
+                    await settle()
+                    await cluster.wait_healthy(name)
+                    if handover:
+                        await ledger.wait_for_handover(*handover)
+                    await settle()
+                ledger.stopping = True
+
+            assert all([await ledger.account(payer).unsubscribe() for payer in PAYERS])
+            await ledger.repeat_keyed_calls()
+            await ledger.verify()
+    assert [name for name in "abc" if "no node hosts" in cluster.log(name) or "Traceback" in cluster.log(name)] == []
