@@ -11,7 +11,7 @@ import sys
 import anyio
 
 from orbit_net.actors import connect
-from orbit_net.node import NodeConfig, NodeSection, OrbitNode
+from orbit_net.node import NodeConfig, OrbitNode
 
 
 class Counter:
@@ -23,7 +23,7 @@ class Counter:
 
 
 async def main():
-    node = OrbitNode(NodeConfig(node=NodeSection(name="a", listen="127.0.0.1:0", data=":memory:")))
+    node = OrbitNode(NodeConfig.load(node={"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}))
     node.register(Counter)
     async with node, connect(node.address) as cluster:
         print(await cluster.actor(Counter).one(), [name for name in sys.modules if ".durable" in name])
