@@ -57,13 +57,18 @@ def write_json(value: Any) -> str:
     return text
 
 
-def write_unicode_json(value: Any) -> str:
+def read_own_json(text: str) -> Any:
+    """Return the value of a text that this module has written, and which therefore needs no checks."""
+    return _LENIENT.scan_once(text, 0)[0]
+
+
+def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
     """Return JSON like :func:`write_json`, but without escapes for the characters that UTF-8 can encode."""
     try:
         text = "".join(_encode_unicode(value, 0))
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
-    if len(text) > DEPTH:
+    if may_be_deep and len(text) > DEPTH:
         _check_depth(text, value)
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
 

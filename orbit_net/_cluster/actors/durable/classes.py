@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import betterproto2
 
 from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.compiled import compiled
 from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
     Converter,
@@ -162,7 +163,10 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
             active.decoded(shape, made, unknown)
         return made
 
-    return Converter(encode, decode, shape=shape)
+    general = Converter(encode, decode, shape=shape)
+    if reads_back or later or not fields:
+        return general
+    return compiled(general, fields, checks_attributes=checks_attributes)
 
 
 def _has_own_constructor(kind: Any) -> bool:
@@ -174,6 +178,7 @@ def _has_own_constructor(kind: Any) -> bool:
         hasattr(kind, "__post_init__")
         or code is None
         or not code.co_filename.startswith("<string>")  # not generated
+        or kind.__new__ is not object.__new__
         or inspect.signature(kind).parameters.keys() != {one.name for one in fields if one.init}
         or (kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen)
         or any(inspect.isdatadescriptor(one) and not isinstance(one, MemberDescriptorType) for one in members)

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _GENERATED: Final = re.compile(r'"(\d{4}-\d\d-\d\dT[\d:.+\-Z]+|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
 """Timestamps and UUIDs, which a method typically makes afresh in each attempt."""
+_SORTED: Final = json.JSONEncoder(sort_keys=True)
 _SEARCHED: Final = 1 << 20
 """Characters that may be digested in the search for an older form of a call."""
 
@@ -73,7 +74,7 @@ class Fingerprint:
         self._schema = schema
         self._arguments = arguments
         self._unknown = unknown
-        text = self._text(*visiting(unknown, schema.encode, *arguments))
+        text = self._text(*(visiting(unknown, schema.encode, *arguments) if unknown else schema.encode(*arguments)))
         self.request = self.stable = _digest(text)
         self._size = len(text)
         self._omitted: Collection[tuple[type, str]] = ()
@@ -92,10 +93,11 @@ class Fingerprint:
     def _text(self, placed: Sequence[Any], named: Mapping[str, Any], defaults: Mapping[str, Any] = {}) -> str:
         names = self._schema.positional_names
         given = {**named, **dict(zip(names, placed, strict=False))}
-        given = {name: one for name, one in given.items() if name not in defaults or one != defaults[name]}
+        if defaults:
+            given = {name: one for name, one in given.items() if name not in defaults or one != defaults[name]}
         call = [self._schema.name, given, placed[len(names) :]]
         try:
-            return json.dumps(call, sort_keys=True)
+            return _SORTED.encode(call)
         except TypeError:  # keys of several types, in a default value without an annotation
             return json.dumps(call)
 

@@ -63,6 +63,11 @@ def read_header(text: str) -> Header:
     items = read_json(text)
     if not isinstance(items, list):
         raise ValueError("it is not an array")
+    if len(items) == 3:  # the usual header, for which the loop below would be a twentieth of the call
+        slot, sequence, sent = items
+        is_typed = type(slot) is str and type(sequence) is type(sent) is int
+        if is_typed and len(slot) <= MAX_KEY and 0 <= sequence | sent < 1 << 63:
+            return Header(slot, sequence, sent)
     for item, kind in zip(items, _TYPES, strict=False):
         if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not 0 <= item < 1 << 63):
             raise ValueError("an item has the wrong type or size")

@@ -71,7 +71,7 @@ class Receipt(NamedTuple):
 
 
 def _entry(name: str, receipt: Receipt) -> tuple[Receipt, str]:
-    return receipt, write_unicode_json({name: receipt[:4]})[1:-1]
+    return receipt, write_unicode_json({name: receipt[:4]}, may_be_deep=False)[1:-1]
 
 
 class Table(NamedTuple):
@@ -135,7 +135,7 @@ class Table(NamedTuple):
             return ""
         more = f',"recent":{self.recent}' if self.recent else ""
         if self.has_notes and any(notes := [receipt.note for receipt, _ in self.entries.values()]):
-            more += f',"notes":{write_unicode_json(notes)}'
+            more += f',"notes":{write_unicode_json(notes, may_be_deep=False)}'
         receipts = ",".join([text for _, text in self.entries.values()])
         return f',"{name}":{{"forgotten":{self.forgotten},"receipts":{{{receipts}}}{more}}}'
 

@@ -10,13 +10,14 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.activation import Phase
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import decisions
-from orbit_net._cluster.actors.durable.conversion import Mismatch, within
+from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.decisions import Action
 from orbit_net._cluster.actors.durable.document import Snapshot
 from orbit_net._cluster.actors.durable.header import NO_HEADER, Header, read_header
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _NULL: Final = InvocationValue("null")
+_COMMIT: Final = Action.COMMIT
 
 
 class Arrival(NamedTuple):
@@ -82,7 +84,7 @@ class DurableRunner:
         self.reference = activation.reference
         self.timers = ActorTimers(host, activation.reference, activation.add)
         self._activation = activation
-        self._now = host.timers.now
+        self._now = current_backend().clock
         self._storage = Storage(host, schema, activation.reference, activation.claim)
         self._locks = Locks()
         self._actor: Any = None
@@ -235,7 +237,8 @@ class DurableRunner:
             self._end_turn(context)
             if self._locks.lock is not None and not isinstance(result, InvocationValue):
                 self._unlock(UNKNOWN)
-            self._locks.end_turn()
+            elif context.transaction is not None:
+                self._locks.end_turn()
         if context.transaction is None or header.transaction or getattr(result, "platform", "") != CONFLICT:
             return result
         return None if self._try_again(turn, context.transaction, self._now() - started) else result
@@ -265,18 +268,19 @@ class DurableRunner:
             header = Header(transaction=header.transaction)  # it has no record for receipts
         if header.transaction or method.transactional:
             self._begin(context, method.name if turn.background else "")
-        step = decisions.replay(before, header, context.fingerprint, self.host.now())
+        now = self.host.now()
+        step = decisions.replay(before, header, context.fingerprint, now)
         if step is None:
             result, after = await self._call(context, method, positional, named)
             # From here on the turn cannot be cancelled, since that would leave the outcome of its save unknown.
             if (interrupted := self._activation.end_cancellable()) is not None:
                 return interrupted
             if isinstance(result, InvocationValue):
-                step = decisions.after_success(before, after, header, context.fingerprint, result, self.host.now())
+                step = decisions.after_success(before, after, header, context.fingerprint, result, now)
             else:
-                step = decisions.after_failure(before, header, result, self.host.now(), trusted=storage.trusted)
+                step = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
         action, result, document = step
-        if action is Action.COMMIT:
+        if action is _COMMIT:
             return await self._commit(context, document) or result
         if action is Action.SETTLE:
             self._end_turn(context)
@@ -313,7 +317,7 @@ class DurableRunner:
         try:
             value = await getattr(self._actor, method.name)(*positional, **named)
             returned = True
-            result = InvocationValue(write_json(within("result", method.encode_result, value)))
+            result = InvocationValue(method.result_text(value))
             document = context.finish(self._actor, may_save=may_save)
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)

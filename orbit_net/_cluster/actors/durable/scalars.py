@@ -58,6 +58,19 @@ def _write_decimal(value: Any) -> Any:
     return str(value) if type(value) is Decimal and value.is_finite() else _write_any_decimal(value)
 
 
+_read_any_decimal: Final = checked("Decimal", (str, int, float), _decimal)
+
+
+def _read_decimal(value: Any) -> Any:
+    if type(value) is str:
+        try:
+            if (number := Decimal(value)).is_finite():
+                return number
+        except (ArithmeticError, ValueError):
+            pass
+    return _read_any_decimal(value)
+
+
 def _exact_seconds(value: timedelta) -> float:
     seconds = value.total_seconds()
     if seconds >= timedelta.max.total_seconds() or timedelta(seconds=seconds) != value:
@@ -135,7 +148,12 @@ def _same(value: Any) -> Any:
     return value
 
 
-_read_float: Final = checked("float", (float, int), _float)
+def _floats(convert: Callable[[Any], float]) -> Callable[[Any], Any]:
+    check = checked("float", (float, int), convert)
+    return lambda value: value if type(value) is float and isfinite(value) else check(value)
+
+
+_read_float: Final = _floats(_float)
 _read_seconds: Final = checked("number of seconds", (int, float), lambda seconds: timedelta(seconds=seconds))
 
 SCALARS: Final[Mapping[Any, Converter]] = {
@@ -149,7 +167,7 @@ SCALARS: Final[Mapping[Any, Converter]] = {
         checked("bytes", (bytes, bytearray), lambda value: b64encode(value).decode()),
         checked("base64 string", (str,), lambda text: b64decode(text, validate=True)),
     ),
-    Decimal: Converter(_write_decimal, checked("Decimal", (str, int, float), _decimal)),
+    Decimal: Converter(_write_decimal, _read_decimal),
     UUID: _text(UUID, str, UUID),
     datetime: _text(datetime, _write_time, _read_datetime),
     date: _text(date, date.isoformat, date.fromisoformat, datetime),
@@ -161,7 +179,7 @@ SCALARS: Final[Mapping[Any, Converter]] = {
 STORED_SCALARS: Final[Mapping[Any, Converter]] = {
     **SCALARS,
     **dict.fromkeys((Any, object), Converter(_exact_json, _same)),
-    float: Converter(checked("float", (float, int), _exact_float), _read_float),
+    float: Converter(_floats(_exact_float), _read_float),
     time: _text(time, _write_exact_time, _read_time),
     timedelta: Converter(checked("timedelta", (timedelta,), _exact_seconds), _read_seconds),
 }

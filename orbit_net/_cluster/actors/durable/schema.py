@@ -8,6 +8,7 @@ from contextlib import suppress
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin
 
+from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is_typed
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
@@ -59,13 +60,20 @@ class MethodSchema:
                 if parameter.kind is not Parameter.KEYWORD_ONLY:
                     self._placed.append((name, self._named[name]))
         self.positional_names = [name for name, _ in self._placed]
+        self._plain = [one.plain for _, one in self._placed]
         self.has_defaults = bool(self._defaults)
         self.has_classes = strict.has_classes
         """Whether an argument has a class, which may gain fields."""
-        self.encode_result, self._decode_result, *_ = converter("return")
+        self._encode_result, self._decode_result, self._plain_result, _ = converter("return")
+
+    def result_text(self, value: Any) -> str:
+        """Return the JSON of a result."""
+        return write_json(value if type(value) is self._plain_result else within("result", self._encode_result, value))
 
     def decode_result(self, value: Any) -> Any:
         """Convert the JSON of a result. A newer node may return more fields, which are ignored."""
+        if type(value) is self._plain_result:
+            return value
         try:
             return within("result", self._decode_result, value)
         except Mismatch:
@@ -90,6 +98,8 @@ class MethodSchema:
     def _convert(
         self, direction: int, positional: Sequence[Any], named: Mapping[str, Any]
     ) -> tuple[list[Any], dict[str, Any]]:
+        if not named and [*map(type, positional)] == self._plain:
+            return list(positional), {}
         placed = []
         for index, value in enumerate(positional):
             name, converter = self._placed[index] if index < len(self._placed) else self._more_placed

@@ -10,9 +10,10 @@ import dataclasses
 import logging
 import re
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final, NamedTuple
 
-from orbit_net._base.strict_json import read_json, write_unicode_json
+from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.assignments import Watch
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting, within
@@ -36,6 +37,9 @@ class Defaults(Enum):
     """They differ each time, like a new UUID, so the first turn that sees them saves them."""
 
 
+_CONSTANT: Final = Defaults.CONSTANT
+
+
 class StoredState(NamedTuple):
     """The JSON of a state in the current schema, and that of its tags or nothing."""
 
@@ -44,10 +48,10 @@ class StoredState(NamedTuple):
     defaults: Defaults = Defaults.NONE
 
 
-def stored_json(value: Any) -> str:
+def stored_json(value: Any, *, may_be_deep: bool = True) -> str:
     """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
     try:
-        text = write_unicode_json([[[value]]])[3:-3]
+        text = write_unicode_json([[[value]]])[3:-3] if may_be_deep else write_unicode_json(value, may_be_deep=False)
     except ValueError as error:
         raise Mismatch(str(error), _path_of_invalid(value)) from None
     if "\\ud" in text and _ESCAPED_PAIR.search(text):
@@ -73,7 +77,9 @@ class StateCodec:
     def __init__(self, kind: type, actor_name: str) -> None:
         self._kind = kind
         self._actor_name = actor_name
-        self._encode, self._decode, *_ = Converters(stored=True).of(kind)
+        converters = Converters(stored=True)
+        self._encode, self._decode, *_ = converters.of(kind)
+        self._text = partial(stored_json, may_be_deep=converters.is_unbounded)
         self._default = self.write(kind())
         self._reported: set[str] = set()
 
@@ -84,23 +90,24 @@ class StateCodec:
             written = within("state", self._encode, state)
         else:
             written = within("state", lambda one: unknown.encode_state(self._encode, original, one), state)
-        text = within("state", stored_json, written)
+        text = within("state", self._text, written)
         tree = None if tags.latest[0] is before else tags.tags_of(written)
         return StoredState(text, "" if tree is None else within("state", stored_json, tree))
 
     def read(self, stored: StoredState, unknown: UnknownFields | None = None) -> Any:
         """Return a new object. Without ``unknown``, a field that the class does not have is an error."""
-        data = read_json(stored.text)
+        data = read_own_json(stored.text)
         if stored.tags:
-            data = tags.with_tags(data, read_json(stored.tags))
+            data = tags.with_tags(data, read_own_json(stored.tags))
         if unknown is None:
             return within("state", self._decode, data)
         return visiting(unknown, within, "state", self._decode, data)
 
     def default(self) -> StoredState:
         """Return the state of an actor that has none stored."""
-        stored = self.write(self._kind())
-        return stored._replace(defaults=Defaults.CONSTANT if stored == self._default else Defaults.GENERATED)
+        text, tree, _ = self.write(self._kind())
+        is_constant = text == self._default.text and tree == self._default.tags
+        return StoredState(text, tree, Defaults.CONSTANT if is_constant else Defaults.GENERATED)
 
     def completed(self, data: Any) -> StoredState:
         """Return the JSON value of a record as the class would write it: checked, tagged and with all defaults."""
@@ -166,8 +173,9 @@ class WorkingState:
         self._watch: Watch | None = None
         self.replaced = False
         """Whether the turn has assigned the state as a whole."""
-        if stored.defaults is Defaults.CONSTANT:
-            unknown = unknown or UnknownFields()
+        is_watched = stored.defaults is _CONSTANT
+        if is_watched and unknown is None:
+            unknown = UnknownFields()
         try:
             self.value = codec.read(stored, unknown)
         except Mismatch:
@@ -175,7 +183,7 @@ class WorkingState:
                 raise
             unknown = UnknownFields()
             self.value = codec.read(stored, unknown)
-        if unknown is not None and stored.defaults is Defaults.CONSTANT:
+        if is_watched and unknown is not None:
             self._watch = Watch(unknown.objects)
         self.unknown = unknown
         self._original = self.value

@@ -15,8 +15,13 @@ INLINE: Final = "$type"
 _TUPLE: Final = "tuple"
 
 
-class _Dict(dict[str, Any]):
+class TaggedDict(dict[str, Any]):
+    """A JSON object with a ``tag``. If it was read with that, it has the names of its ``fields`` at that time."""
+
     __slots__ = ("fields", "tag")
+
+    tag: str
+    fields: tuple[str, ...]
 
 
 class _List(list[Any]):
@@ -27,7 +32,7 @@ class _Text(str):
     pass
 
 
-_TAGGED: Final[dict[type, Any]] = {dict: _Dict, list: _List, str: _Text}
+_TAGGED: Final[dict[type, Any]] = {dict: TaggedDict, list: _List, str: _Text}
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
 latest: Final = [object()]
@@ -48,12 +53,12 @@ def tag_of(value: Any) -> str | None:
     """Return the tag of a JSON value, or None."""
     if isinstance(value, dict) and type(inline := value.get(INLINE)) is str:
         return inline
-    return getattr(value, "tag", None) if isinstance(value, (_Dict, _List, _Text)) else None
+    return getattr(value, "tag", None) if isinstance(value, (TaggedDict, _List, _Text)) else None
 
 
 def tags_of(value: Any) -> Any:
     """Return the tree of a JSON value's tags, or None if it has none."""
-    tag = value.tag if isinstance(value, (_Dict, _List, _Text)) else None  # type: ignore[union-attr]
+    tag = value.tag if isinstance(value, (TaggedDict, _List, _Text)) else None  # type: ignore[union-attr]
     inside: Any = None
     if isinstance(value, dict):
         for name, one in value.items():
@@ -84,19 +89,22 @@ def with_tags(value: Any, tree: Any) -> Any:
     if tag == _TUPLE and isinstance(value, list):
         return tuple(value)
     value = tagged(value, tag)
-    if isinstance(value, _Dict):
-        value.fields = frozenset(value)  # type: ignore[attr-defined]
+    if isinstance(value, TaggedDict):
+        value.fields = tuple(value)
     return value
 
 
 def is_reshaped(value: Any) -> bool:
     """Return whether a tagged object has other fields than it was read with, so that its tag may be outdated."""
-    return isinstance(value, _Dict) and INLINE not in value and value.keys() != getattr(value, "fields", value.keys())
+    if not isinstance(value, TaggedDict) or INLINE in value:
+        return False
+    fields = getattr(value, "fields", None)
+    return fields is not None and tuple(value) != fields and value.keys() != set(fields)
 
 
 def inlined(value: Any) -> Any:
     """Return a copy of a JSON value in which each tagged object names its class."""
     if isinstance(value, dict):
         fields = {name: inlined(one) for name, one in value.items()}
-        return {INLINE: tag_of(value), **fields} if isinstance(value, _Dict) else fields
+        return {INLINE: tag_of(value), **fields} if isinstance(value, TaggedDict) else fields
     return [inlined(one) for one in value] if isinstance(value, (list, tuple)) else value

@@ -71,6 +71,9 @@ class Converters:
         self._stored = stored
         self._scalars = STORED_SCALARS if stored else SCALARS
         self._classes: dict[type, Converter] = {}
+        self._unfinished: set[type] = set()
+        self.is_unbounded = False
+        """Whether the nesting of a value is not limited by the annotations so far."""
 
     @property
     def has_classes(self) -> bool:
@@ -82,6 +85,7 @@ class Converters:
         while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
             annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        self.is_unbounded |= origin in (Any, object) or origin in self._unfinished or is_message(origin)
         if origin in self._scalars:
             return self._scalars[origin]
         if origin in (Union, UnionType):
@@ -102,7 +106,9 @@ class Converters:
             known[origin] = Converter(  # this placeholder serves a class that contains itself
                 lambda one: known[origin].encode(one), lambda one: known[origin].decode(one), shape=_outline(origin)
             )
+            self._unfinished.add(origin)
             known[origin] = self._class(origin)
+            self._unfinished.remove(origin)
         return _tagging(known[origin]) if in_union else known[origin]
 
     def _class(self, kind: Any) -> Converter:

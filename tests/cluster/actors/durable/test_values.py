@@ -9,12 +9,15 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from itertools import product
+from random import Random
 from typing import Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 
 import pytest
 
-from orbit_net._cluster.actors.durable.conversion import Mismatch
+from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Mismatch, visiting
+from orbit_net._cluster.actors.durable.header import read_header
 from orbit_net._cluster.actors.durable.values import Converters
 from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
@@ -137,3 +140,47 @@ async def test_arguments_are_converted_and_checked_on_both_sides():
             await echo.grow(Tree(1), 0.1)
         with pytest.raises(InvocationFailed, match="no method 'delete_state'"):
             await untyped.invoke("delete_state")
+
+
+@dataclass(kw_only=True)
+class Mixed:
+    price: Decimal
+    ratio: float | None
+    tree: Tree | Pair
+    name: str = ""
+
+
+def result_of(convert, value, active):
+    try:
+        return repr(visiting(active, convert, value))
+    except Mismatch as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("stored", [False, True])
+def test_compiled_converter_agrees_with_the_general_one(stored):
+    """With a visitor, the general converter is used."""
+    converter, random, results = Converters(stored=stored).of(Mixed), Random(1), set()
+    parts = [Decimal(1), "1", "NaN", 1, 0.5, True, None, [], Tree(1), Tree(1, [Tree("2")]), Pair(b"", 1), ["", 1]]
+    parts += [{"size": 1, "children": []}, {"size": 1, "children": [{"size": None, "children": []}]}]
+    for _ in range(300):
+        valid = Mixed(price=Decimal(1), ratio=0.5, tree=random.choice([Tree(1, [Tree(2)]), Pair(b"a", 1)]))
+        written, name = converter.encode(valid), random.choice([*vars(valid), "other"])
+        setattr(valid, name, random.choice(parts))
+        if name != "other":  # an unknown field is an error only without a visitor
+            written[name] = random.choice(parts)
+        for convert, value in ((converter.encode, valid), (converter.decode, written)):
+            results.add(result := result_of(convert, value, None))
+            assert result == result_of(convert, value, IGNORE_UNKNOWN)
+    assert len(results) > 50
+
+
+def test_short_header_is_checked_like_a_long_one():
+    for items in product(["a", "a" * 257, 1], *[[0, 5, -1, 2**63, True, "1"]] * 2):
+        found = []
+        for text in (json.dumps(items), json.dumps([*items, False])):
+            try:
+                found.append(read_header(text))
+            except ValueError:
+                found.append(None)
+        assert found[0] == found[1]

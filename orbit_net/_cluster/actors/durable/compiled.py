@@ -1,0 +1,68 @@
+"""Straight-line converters for the usual dataclass, since every turn decodes and encodes its whole state. No I/O.
+
+They handle a class whose constructor only assigns its fields, and a value that has exactly those fields, without a
+visitor. Everything else goes to the general converter, whose results and errors they share.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, visitor
+from orbit_net._cluster.actors.durable.tags import TaggedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+_TEMPLATE = """
+def {direction}(value):
+    if {applies} and visitor() is None:
+        try:
+            {variables} = {parts}
+        except (AttributeError, KeyError):
+            return general.{direction}(value)
+        try:
+{conversions}
+        except Mismatch as error:
+            raise type(error)(error.problem, step + error.path) from None
+        except RecursionError:
+            raise Mismatch("the value is circular, or nested too deeply", step) from None
+        return {result}
+    return general.{direction}(value)
+"""
+_CONVERSION = """\
+            if type(v{index}) is not plain{index}:
+                step = {step!r}
+                v{index} = {direction}{index}(v{index})"""
+
+
+def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attributes: bool) -> Converter:
+    """Return a faster form of a dataclass's converter. The names of ``fields`` are identifiers."""
+    shape, names = general.shape, list(fields)
+    assert shape is not None
+    namespace: dict[str, Any] = {"general": general, "kind": shape.kind, "visitor": visitor.get, "Mismatch": Mismatch}
+    namespace |= {"TaggedDict": TaggedDict, "tag": shape.name, "names": frozenset(names)}
+    for index, one in enumerate(fields.values()):
+        namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
+
+    def define(direction: str, applies: str, part: str, result: str, item: str) -> Any:
+        source = _TEMPLATE.format(
+            direction=direction,
+            applies=applies,
+            variables=", ".join(f"v{index}" for index in range(len(names))),
+            parts=", ".join(map(part.format, names)),
+            conversions="\n".join(
+                _CONVERSION.format(index=index, step=f".{name}", direction=direction)
+                for index, name in enumerate(names)
+            ),
+            result=result.format(", ".join(item.format(name, index) for index, name in enumerate(names))),
+        )
+        exec(compile(source, f"<converter of {shape.name}>", "exec"), namespace)
+        return namespace[direction]
+
+    is_instance = "type(value) is kind" + (" and names.issuperset(value.__dict__)" if checks_attributes else "")
+    is_object = (
+        f"(type(value) is dict or type(value) is TaggedDict and value.tag == tag) and len(value) == {len(names)}"
+    )
+    encode = define("encode", is_instance, "value.{}", "{{{}}}", "{!r}: v{}")
+    return Converter(encode, define("decode", is_object, "value[{!r}]", "kind({})", "{}=v{}"), shape=shape)
