@@ -11,6 +11,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.actors.announcement import announcement
 from orbit_net._cluster.actors.connection_service import OrbitConnectionService
 from orbit_net._cluster.actors.handshake import DRAINED, STAYS
+from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
 from orbit_net.errors import DecodeError
 from orbit_net.model import AddressableReferenceConverter, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.server import current_call
@@ -88,15 +89,11 @@ class NodeService(OrbitConnectionService):
             activating = list(map(AddressableReferenceConverter.from_proto, request.activating))
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
-        is_member = source is not None and self._gate.includes(source)
-        if source is not None and is_member:
-            self._gate.check(call, source)
-        elif announced is None:
-            reason = self._gate.authorize(call, call.peer)
-            if reason is not None:
-                raise GRPCError(Status.PERMISSION_DENIED, reason)
-        if announced is not None and self._gate.includes(announced[0]):  # ignore announcements from clients
-            await self._on_announcement(call, *announced)
+        is_member = check_claim(self._gate, call, source)
+        if announced is not None and check_claim(self._gate, call, announced[0]):  # ignore those of clients
+            await self._on_announcement(*announced)
+        elif not is_member:
+            check_authorized(self._gate, call)
         info = await super().get_connection_info(request)
         info.status = NodeStatusConverter.to_proto(self._status())
         if source is not None and activating and announced is None:
@@ -105,8 +102,7 @@ class NodeService(OrbitConnectionService):
             info.waits = self._deadlocks.report()
         return info
 
-    async def _on_announcement(self, call: ServerStream[object, object], node_id: NodeId, status: NodeStatus) -> None:
-        self._gate.check(call, node_id)
+    async def _on_announcement(self, node_id: NodeId, status: NodeStatus) -> None:
         if self._directory.leased:
             return  # a directory with leases is authoritative
         if self._inquiry is None:

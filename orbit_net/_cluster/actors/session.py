@@ -16,6 +16,7 @@ from orbit_net._cluster.actors.inbound_request import Received
 from orbit_net._cluster.actors.memory_quota import footprint
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM
 from orbit_net._cluster.actors.wire_message import WireMessage, opened, writer_for
+from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_claim
 from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationReason, InvocationValue, Unicast
@@ -38,7 +39,7 @@ _LONGEST_HOST: Final = 64
 class StreamPeer:
     """The identity and memory quota of a stream's peer, which is either a cluster node or a client.
 
-    ``gate`` authenticates a claimed node ID, once per stream. Requests are charged to the peer's share of ``budget``.
+    ``gate`` authenticates a claimed node ID, once a minute. Requests are charged to the peer's share of ``budget``.
     If this node ``routes``, forwarded invocations affect its owner cache and so are accepted only from nodes.
     """
 
@@ -48,10 +49,12 @@ class StreamPeer:
         "_budget",
         "_call",
         "_client",
+        "_expires",
         "_gate",
         "_held",
         "_host",
         "_node",
+        "_now",
         "_routes",
     )
 
@@ -66,6 +69,8 @@ class StreamPeer:
         self._routes = routes
         self._node: NodeId | None = None
         self._client: NodeId | None = None
+        self._now = current_backend().clock
+        self._expires = 0.0
 
     # --- identity --------------------------------------------------------------------------------
 
@@ -77,14 +82,17 @@ class StreamPeer:
         # Try ``is`` first: decoded node IDs are cached, and comparing them is slower.
         if source is None or source is self._client:
             return False
-        return source is self._node or source == self._node or self._introduce(source)
+        if source is self._node or source == self._node:
+            if self._now() < self._expires:
+                return True
+            self._node, self._allowance = None, self._budget.allowance(self._host, client=True)
+        return self._introduce(source)
 
     def _introduce(self, source: NodeId) -> bool:
-        if not self._gate.includes(source):
+        if not check_claim(self._gate, self._call, source):
             self._client = source
             return False
-        self._gate.check(self._call, source)
-        self._node = source
+        self._node, self._expires = source, self._now() + RECHECK_AFTER
         self._allowance = self._budget.allowance(str(source), client=False)
         return True
 

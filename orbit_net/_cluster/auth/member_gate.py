@@ -1,9 +1,14 @@
-"""Checks that the peer of a gRPC call is the cluster member that it claims to be."""
+"""The membership check that all cluster services share.
+
+A peer is a member if it is authenticated as a node *and* that node belongs to the cluster. Neither is enough alone: a
+name in a header or message is only a claim, and clients and removed nodes have valid credentials too. Every other peer
+is a client, whose calls pass the ``authorize`` hook. A service supplies only its list of nodes.
+"""
 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
@@ -21,6 +26,12 @@ if TYPE_CHECKING:
     from orbit_net.net import Peer
     from orbit_net.server import ServerStream
 
+
+RECHECK_AFTER: Final = 60.0
+"""Seconds for which a service may cache a peer's membership on an open connection.
+
+A node that shuts down leaves the directory before it has finished its calls and transactions.
+"""
 
 _log = logging.getLogger("orbit_net.security")
 
@@ -65,10 +76,12 @@ class MemberGate:
         # A remote message in this node's own name must be forged.
         if node_id == self._own:
             return f"the peer claims to be this node, {node_id}"
-        security = self._security
-        if security is not None and not security.proves(peer, node_id):
+        if not self._authenticates(peer, node_id):
             return f"the peer is not authenticated as {node_id}"
-        return None if self.includes(node_id, known=known) else f"{node_id} is not a member of this cluster"
+        return None if self.includes(node_id, known=known) else not_a_member(node_id)
+
+    def _authenticates(self, peer: Peer, node_id: NodeId) -> bool:
+        return self._security is None or self._security.proves(peer, node_id)
 
     def includes(self, node_id: NodeId, *, known: bool | None = None) -> bool:
         """Return whether ``node_id`` is a cluster member.
@@ -118,3 +131,34 @@ class MemberGate:
 
     def __repr__(self) -> str:
         return f"<MemberGate of {self._own}, {self.refused} refused>"
+
+
+def is_member(gate: MemberGate, peer: Peer, node_id: NodeId) -> bool:
+    """Return whether ``peer`` is the member ``node_id``, for a service that also serves clients.
+
+    Nothing is counted or logged. ``node_id`` may be the gate's own node, whose credentials operators use too.
+    """
+    return gate._authenticates(peer, node_id) and gate.includes(node_id)  # noqa: SLF001 - not public
+
+
+def check_claim(gate: MemberGate, call: ServerStream[Any, Any], node_id: NodeId | None) -> bool:
+    """Return whether a call that names ``node_id`` as its sender comes from a member, and not from a client.
+
+    Raises :class:`GRPCError` with PERMISSION_DENIED if it names a member that the caller is not.
+    """
+    if node_id is None or not gate.includes(node_id):
+        return False
+    gate.check(call, node_id)
+    return True
+
+
+def check_authorized(gate: MemberGate, call: ServerStream[Any, Any]) -> None:
+    """Raise :class:`GRPCError` with PERMISSION_DENIED if the ``authorize`` hook denies a call."""
+    reason = gate.authorize(call, call.peer)
+    if reason is not None:
+        raise GRPCError(Status.PERMISSION_DENIED, reason)
+
+
+def not_a_member(node_id: NodeId) -> str:
+    """Return the reason for rejecting a node that does not belong to the cluster."""
+    return f"{node_id} is not a member of this cluster"

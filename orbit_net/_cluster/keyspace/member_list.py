@@ -24,7 +24,11 @@ Answer = TypeVar("Answer", bound="Any")
 
 def number_of(node: NodeId) -> int:
     """Return a node's etcd member ID, a hash of its name."""
-    return int.from_bytes(blake2b(str(node).encode(), digest_size=8).digest(), "big")
+    return _hash(str(node))
+
+
+def _hash(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big")
 
 
 class MemberList:
@@ -49,7 +53,9 @@ class MemberList:
         except ConfigurationError as error:
             raise GRPCError(*NOT_STARTED) from error
         if not self._cluster:
-            self._cluster = self._consensus.status().membership.cluster
+            number = self._consensus.status().membership.cluster
+            # Raft takes its cluster ID as evidence of membership, so the clients of a secured cluster must not see it.
+            self._cluster = _hash(str(number)) if number and self._consensus.recognition.security else number
         return ResponseHeader(cluster_id=self._cluster, member_id=self.number, revision=revision, raft_term=term)
 
     def sign(self, answer: Answer) -> Answer:

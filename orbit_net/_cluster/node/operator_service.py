@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.auth.member_gate import check_authorized, is_member
 from orbit_net._cluster.node.report import report_of
 from orbit_net.errors import StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import (
@@ -46,7 +47,7 @@ class OperatorService(OperatorServiceBase):
     """The administration service of a node. ``leave()`` starts the node's graceful shutdown.
 
     With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` callback checks each call, and a call that
-    changes something must come from an authenticated cluster node or from this machine. Without it, there is no access
+    changes something must come from a member of the cluster or from this machine. Without it, there is no access
     control.
     """
 
@@ -58,26 +59,26 @@ class OperatorService(OperatorServiceBase):
         self._readiness = readiness
         self._links = links
         self._leave = leave
-        self._gate = MemberGate(None, security=security)
+        self._gate = MemberGate(parts.node_id, parts.homes.is_member, security)
         self._began = time.monotonic()
+        if parts.keyspace is not None:  # a client that could add itself would pass every membership check
+            parts.keyspace._cluster.check_operator = self._check_operator  # noqa: SLF001 - not public
 
     def check(self, *, changes: bool) -> None:
         """Raise PERMISSION_DENIED unless the caller is authorised."""
-        call = current_call()
-        reason = self._gate.authorize(call, call.peer)
-        if reason is None and changes and not self.is_operator(call.peer):
+        check_authorized(self._gate, current_call())
+        if changes:
+            self._check_operator()
+
+    def _check_operator(self) -> None:
+        peer = current_call().peer
+        if not self.is_operator(peer):
             reason = "this operation requires a node's certificate, or a call from this node's own machine"
-        if reason is not None:
-            raise self._gate.refusal(call.peer, reason)
+            raise self._gate.refusal(peer, reason)
 
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""
-        return _is_local(peer) or self._is_member(peer)
-
-    def _is_member(self, peer: Peer) -> bool:
-        security = self._parts.config.security
-        # A certificate from the same CA is not enough: any client may have one.
-        return security is None or any(security.proves(peer, node) for node in self._parts.homes.addresses)
+        return _is_local(peer) or any(is_member(self._gate, peer, node) for node in self._parts.homes.addresses)
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Return the node's current status."""

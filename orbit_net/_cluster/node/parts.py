@@ -104,6 +104,8 @@ def new_parts(
         state_machine=machine,
     )
     homes.guard(parts.transactions)
+    if security is not None:
+        parts.transactions.service.gate.restrict(homes.is_member)
     if keyspace is not None:
         keyspace._cluster.removal_objection = homes.removal_objection  # noqa: SLF001 - not public
     return parts

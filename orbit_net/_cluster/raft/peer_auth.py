@@ -10,6 +10,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.validation import instance
+from orbit_net._cluster.auth.member_gate import not_a_member
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role, VoteRequest
 from orbit_net.errors import RaftError
@@ -54,9 +55,9 @@ class Relation(Enum):
 class PeerAuthenticator:
     """Rejects Raft messages to ``node_id`` from peers that do not belong to its cluster.
 
-    With ``security``, peers prove their identity. Without it, presenting the cluster ID counts as proof of having the
-    log. Until there is a cluster ID, members are recognised by name, and a node that knows no members accepts any peer,
-    because it is waiting to be added.
+    With ``security``, peers prove their identity, and must be members while this node has a leader. Without it,
+    presenting the cluster ID counts as proof of having the log. Until there is a cluster ID, members are recognised by
+    name, and a node that knows no members accepts any peer, because it is waiting to be added.
     """
 
     def __init__(self, node_id: NodeId, security: ClusterSecurity | None) -> None:
@@ -86,6 +87,27 @@ class PeerAuthenticator:
     def trusts(self, name: str) -> bool:
         """Whether a node is listed in ``RaftConfig.trusted``."""
         return self._driver is not None and name in self._driver.core.config.trusted
+
+    @property
+    def members(self) -> frozenset[str]:
+        """The names of the voters and learners in the latest membership. Empty before Raft has started."""
+        return frozenset() if self._driver is None else self._driver.core.log.membership.members
+
+    def lists(self, node_id: NodeId) -> bool:
+        """Return whether a node is among :attr:`members`."""
+        return str(node_id) in self.members
+
+    def _may_be_member(self, name: str) -> bool:
+        """Return whether a node is a member, or may have become one without this node's knowledge.
+
+        If D is added and elected while C is down, C must follow a node that its log does not list. So the log excludes
+        a node only while there is a live leader, which keeps it up to date.
+        """
+        assert self._driver is not None
+        core = self._driver.core
+        if self.security is None or name == core.leader or name in self.members:
+            return True
+        return not (core.role is Role.LEADER or (core.leader is not None and core._timer.recent))  # noqa: SLF001
 
     def relation(self, name: str, number: int) -> Relation:
         """Classify a peer by its name and the cluster ID that it presents (0 for none)."""
@@ -119,7 +141,8 @@ class PeerAuthenticator:
         number = _number(call.metadata.get(_CLUSTER))
         relation = self.relation(message.sender, number)
         sender = NodeId.parse(message.sender)
-        reason = self.gate.objection(call.peer, sender, known=relation is not Relation.UNKNOWN)
+        known = relation is not Relation.UNKNOWN and self._may_be_member(message.sender)
+        reason = self.gate.objection(call.peer, sender, known=known)
         if reason is None and relation is Relation.VERIFIED:
             return None
         kinship = self._driver.core.kinship
@@ -135,6 +158,13 @@ class PeerAuthenticator:
         if reason is None:
             raise self.gate.refusal(call.peer, f"{sender} did not present this cluster's ID")
         raise GRPCError(Status.PERMISSION_DENIED, reason)
+
+    def recheck(self, call: ServerStream[Any, Any], name: str) -> None:
+        """Raise PERMISSION_DENIED if the sender of a stream, which has passed :meth:`check`, is no longer a member."""
+        if self.security is not None:
+            sender = NodeId.parse(name)
+            if not self.gate.includes(sender, known=self._may_be_member(name)):
+                raise self.gate.refusal(call.peer, not_a_member(sender))
 
     def _substitute(self, message: Message, *, known: bool) -> Message | None:
         """Return a substitute, certain to be rejected, for a candidate with an empty log or a stale leader."""

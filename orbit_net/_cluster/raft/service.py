@@ -133,6 +133,8 @@ class RaftService(RaftConsensusBase):
                             replies.put(await self._consensus.ask(substitute))
                             continue
                         sender = message.sender
+                    else:
+                        self._recognition.recheck(stream, message.sender)
                     # Responses to the peer's requests go back on this stream. Responses to ours arrive on the stream
                     # that we opened.
                     if asking is None and isinstance(message, _REQUESTS):

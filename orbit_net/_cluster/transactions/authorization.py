@@ -12,6 +12,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.lru import BoundedDict
+from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter, node_of
@@ -164,8 +165,6 @@ class CoordinatorVerifier:
         return f"<CoordinatorVerifier of {self._node_id}, {self._asking.total()} queries>"
 
 
-_RECHECK_AFTER: Final = 60.0
-"""Seconds after which a caller is checked again on the same connection, since it may have left the cluster."""
 _CONCURRENT_LOOKUPS: Final = 256
 """Maximum concurrent directory lookups. An unauthenticated peer can invent any number of node names."""
 
@@ -212,6 +211,8 @@ class Callers:
         self._clock = clock
         self._known: BoundedDict[tuple[int, str], Caller] = BoundedDict(_CACHE_SIZE)
         self._looking = 0
+        self.knows: Callable[[NodeId], bool] = lambda node_id: True
+        """Returns False for a node that ``resolver`` still has an address for, but that is no longer a member."""
 
     async def find(self, name: str, parse: Callable[[str], NodeId]) -> Caller:
         """Authenticate the current call's peer as the node ``name``.
@@ -233,7 +234,7 @@ class Callers:
             if known is None:
                 raise
             listed = True  # keep the previous result while the directory is down
-        caller = Caller(peer, node_id, listed=listed, expires=now + _RECHECK_AFTER)
+        caller = Caller(peer, node_id, listed=listed, expires=now + RECHECK_AFTER)
         if listed:
             if known is not None:
                 caller.log_id = known.log_id or None  # a coordinator without a log ID is verified again
@@ -258,7 +259,7 @@ class Callers:
             ) from error
         finally:
             self._looking -= 1
-        return True
+        return self.knows(node_id)
 
     def known(self, name: str) -> Caller | None:
         """Return the cached result of :meth:`find`, or None."""
@@ -288,8 +289,9 @@ class TransactionGate:
     """Authorizes incoming transaction messages. Rejections get PERMISSION_DENIED, and are counted and logged.
 
     Only a transaction's coordinator may prepare, decide and read. Votes and acknowledgements must come from the
-    participant's node, if that is cached. Any node may query. With ``security`` the sender is authenticated. Without it
-    the claimed name is accepted, and a new transaction is verified with its coordinator (:class:`CoordinatorVerifier`).
+    participant's node, if that is cached. Members may query, and others if ``authorize`` allows it. With ``security``
+    the sender is authenticated. Without it the claimed name is accepted, and a new transaction is verified with its
+    coordinator (:class:`CoordinatorVerifier`).
 
     A node that ``resolver`` does not list cannot start a transaction here. It may finish one that has started, because
     no other node can.
@@ -321,9 +323,11 @@ class TransactionGate:
             call = current_call()
         except LocalProtocolError:  # a direct, in-process call
             return
-        reason = self._members.authorize(call, call.peer)
-        if reason is not None:
-            raise GRPCError(Status.PERMISSION_DENIED, reason)
+        check_authorized(self._members, call)
+
+    def restrict(self, knows: Callable[[NodeId], bool]) -> None:
+        """Count only those of the resolver's nodes as members that ``knows`` accepts."""
+        self._callers.knows = knows
 
     async def read(
         self, request: Any, participants: Participants, coordinator: CoordinatorPort | None
@@ -347,7 +351,7 @@ class TransactionGate:
         if caller is None:
             caller = await self._callers.find(name, partial(_sender, "ExchangeRequestsProto.sender_node_id"))
             if not caller.listed:
-                raise self._members.refusal(caller.peer, _no_member(caller.node_id))
+                raise self._members.refusal(caller.peer, not_a_member(caller.node_id))
         return caller
 
     def read_at_once(
@@ -372,11 +376,13 @@ class TransactionGate:
     ) -> TransactionMessage:
         # Reject before decoding, which could be expensive.
         if not caller.listed and part is not None and (part.prepare is not None or part.read is not None):
-            raise self._members.refusal(caller.peer, _no_member(caller.node_id))
+            raise self._members.refusal(caller.peer, not_a_member(caller.node_id))
         message = checked(lambda: required(field, TransactionMessageConverter.from_proto, part))
         reason = self._objection(caller, message, participants, coordinator)
         if reason is not None:
             raise self._members.refusal(caller.peer, reason)
+        if not caller.listed and isinstance(message, QueryStatus):
+            self.authorize()  # it reads the same as GetTransactionStatus
         return message
 
     def _objection(
@@ -399,7 +405,7 @@ class TransactionGate:
         else:
             # A query changes nothing, and denying it could leave an actor locked.
             known = known or isinstance(message, QueryStatus) or self._is_known(identity, participants, coordinator)
-        return None if known else _no_member(sender)
+        return None if known else not_a_member(sender)
 
     def _home(self, message: Vote | Acknowledge, coordinator: CoordinatorPort | None) -> NodeId | None:
         """Return the node from which a participant voted, or else its cached owner, or None."""
@@ -438,10 +444,6 @@ def target_of(message: Target) -> AddressableReference:
 
 def _sender(field: str, name: str) -> NodeId:
     return checked(lambda: node_of(field, name))
-
-
-def _no_member(node_id: NodeId) -> str:
-    return f"{node_id} is not a member of this cluster"
 
 
 def _latest() -> float:

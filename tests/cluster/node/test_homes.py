@@ -303,6 +303,20 @@ async def test_calls_that_change_or_copy_state_need_an_operator_or_a_node(tmp_pa
                 assert refused.value.status is Status.PERMISSION_DENIED
 
 
+@slow
+async def test_secured_node_outside_raft_is_a_member_until_it_has_handed_over_its_shards(tmp_path):
+    async with running(tmp_path, RAFT + '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
+        await nodes.ready("abc")
+        await nodes.fill("a")
+        [leader] = [name for name in "abc" if nodes[name].raft.is_leader()]
+        gone = next(name for name in "abc" if name != leader)
+        await nodes[leader].raft.remove_node(NodeId(gone))
+        assert nodes[leader]._parts.homes.is_member(NodeId(gone))
+        assert await nodes.cli(f"members remove @ {gone} --to {leader}", leader) == 0
+        assert not nodes[leader]._parts.homes.is_member(NodeId(gone))
+        assert await nodes.balances(leader) == FILLED
+
+
 # --- backups ---------------------------------------------------------------------------------------
 
 

@@ -64,6 +64,8 @@ class ClusterService(Guarded, ClusterBase):
         self._members = members
         self.removal_objection: Callable[[NodeId], str | None] = lambda node: None
         """Returns why a member must not be removed, if it must not."""
+        self.check_operator: Callable[[], None] = lambda: None
+        """Raises :class:`GRPCError` unless the current call may change the members."""
 
     async def member_list(self, request: MemberListRequest) -> MemberListResponse:
         """List the members."""
@@ -81,6 +83,7 @@ class ClusterService(Guarded, ClusterBase):
 
     async def member_add(self, request: MemberAddRequest) -> MemberAddResponse:
         """Add the node at the given address, and promote it once it has caught up."""
+        self.check_operator()
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberAddResponse:
@@ -115,6 +118,7 @@ class ClusterService(Guarded, ClusterBase):
 
     async def member_remove(self, request: MemberRemoveRequest) -> MemberRemoveResponse:
         """Remove a member."""
+        self.check_operator()
 
         async def here() -> MemberRemoveResponse:
             node = self._find(request.id)
@@ -129,6 +133,7 @@ class ClusterService(Guarded, ClusterBase):
 
     async def member_update(self, request: MemberUpdateRequest) -> MemberUpdateResponse:
         """Change a member's address."""
+        self.check_operator()
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberUpdateResponse:
@@ -141,6 +146,7 @@ class ClusterService(Guarded, ClusterBase):
 
     async def member_promote(self, request: MemberPromoteRequest) -> MemberPromoteResponse:
         """Promote a learner to a voter."""
+        self.check_operator()
 
         async def here() -> MemberPromoteResponse:
             node = self._find(request.id)

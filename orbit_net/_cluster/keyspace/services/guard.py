@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.auth.member_gate import check_authorized, is_member
 from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net._cluster.keyspace.core.key_range import bounds
@@ -33,14 +34,14 @@ _log: Final = logging.getLogger("orbit_net.raft")
 class Guard:
     """Checks each call with the ``authorize`` hook of the :class:`ClusterSecurity`, if there is one.
 
-    A call forwarded by an authenticated member was already checked there. A node whose Raft is not running serves
-    nothing, and storage or consensus failures never surface as UNKNOWN.
+    A call forwarded by a member of Raft was already checked there. A node whose Raft is not running serves nothing,
+    and storage or consensus failures never surface as UNKNOWN.
     """
 
     def __init__(self, consensus: RaftConsensus) -> None:
         self._consensus = consensus
         self.security = security = consensus.recognition.security
-        self._gate = MemberGate(None, None, security)
+        self._gate = MemberGate(consensus.node_id, consensus.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
 
     def restrict(self, prefix: bytes, allows: Callable[[Peer], bool]) -> None:
@@ -87,9 +88,7 @@ class Guard:
 
         async def allowed(stream: ServerStream[Any, Any]) -> None:
             if self._gate.authorizes and not self._comes_from_member(stream):
-                reason = self._gate.authorize(stream, stream.peer)
-                if reason is not None:
-                    raise self._gate.refusal(stream.peer, reason)
+                check_authorized(self._gate, stream)
             try:
                 self._check_running()
                 await handle(stream)
@@ -112,10 +111,10 @@ class Guard:
 
     def _comes_from_member(self, stream: ServerStream[Any, Any]) -> bool:
         sender: Any = stream.metadata.get(SENT_ON)
-        if sender is None or self.security is None:
+        if sender is None:
             return False
         try:
-            return self.security.proves(stream.peer, NodeId.parse(sender))
+            return is_member(self._gate, stream.peer, NodeId.parse(sender))
         except ConfigurationError:
             return False
 

@@ -276,6 +276,17 @@ class HomeDirectory:
             return f"{node.key} stores transactional state: use 'orbit-net members remove', which moves it first"
         return None
 
+    def is_member(self, node: NodeId) -> bool:
+        """Return whether a node belongs to the cluster: to Raft, or else to ``[peers]``.
+
+        ``[peers]`` lists a node that was removed from Raft until the next restart. Such a node counts only while it has
+        shards to hand over.
+        """
+        in_raft = () if self._raft is None else self._raft.recognition.members
+        if node == self.node_id or str(node) in in_raft:
+            return True
+        return node in self._peers and (not in_raft or self.removal_objection(node) is not None)
+
     # --- routing ---------------------------------------------------------------------------------
 
     @property

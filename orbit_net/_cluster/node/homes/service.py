@@ -14,6 +14,7 @@ from anyio import to_thread
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
 from orbit_net._cluster.node.homes.backup import actor_parts
 from orbit_net._cluster.node.homes.core import merge_states, names
 from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
@@ -71,22 +72,19 @@ class HomesService(HomesServiceBase):
         self._parts = parts
         self._homes = parts.homes
         self._operators = operators
-        self._gate = MemberGate(None, security=security)
+        # Without security any name can be claimed, and unknown nodes get a more specific response than a rejection.
+        self._gate = MemberGate(None, lambda node: security is None or self._homes.is_member(node), security)
         self._sending = anyio.Lock()
         self._receiving = anyio.Lock()
 
-    def _sender(self, message: HomesView | None) -> View:
-        """Return a view, if the caller is the node that it names."""
-        view, peer = view_from_proto(message), current_call().peer
-        security = self._parts.config.security
-        if security is not None and not security.proves(peer, view.node):
-            raise self._gate.refusal(peer, f"the peer is not authenticated as {view.node}")
-        return view
-
     async def exchange_views(self, request: HomesView) -> HomesView:
-        """Take in another node's view, and return this node's."""
+        """Take in a member's view, and return this node's. Others, such as a node that is joining, only read it."""
         with _statuses():
-            return view_to_proto(await self._homes.receive(self._sender(request)))
+            view, call = view_from_proto(request), current_call()
+            if check_claim(self._gate, call, view.node):
+                return view_to_proto(await self._homes.receive(view))
+            check_authorized(self._gate, call)
+            return view_to_proto(self._homes.core.view)
 
     async def get_homes(self, request: GetHomesRequest) -> GetHomesResponse:
         """Return this node's view."""
@@ -203,7 +201,8 @@ class HomesService(HomesServiceBase):
         """Take over the shards of the calling node. ALREADY_EXISTS if that can never succeed."""
         homes = self._homes
         with _statuses():
-            source = self._sender((await anext(requests, StatePart())).view)
+            source = view_from_proto((await anext(requests, StatePart())).view)
+            self._gate.check(current_call(), source.node)
             if source.node not in homes.addresses:
                 raise ClusterError(
                     f"cannot take over transactional state: {source.node.key} is missing from [peers] of "
