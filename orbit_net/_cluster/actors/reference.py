@@ -82,7 +82,9 @@ class ActorRef:
         ``signature`` is the method's signature. It is used to convert named arguments to positional ones for Orbit-RS
         nodes, which accept only those.
         """
-        value = await self._send(method, given, signature)
+        return self._parsed(method, await self._send(method, given, signature))
+
+    def _parsed(self, method: str, value: str) -> Any:
         try:
             return read_json(value)
         except ValueError as error:

@@ -9,8 +9,7 @@ import dataclasses
 import inspect
 from contextlib import suppress
 from copy import deepcopy
-from enum import Enum
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from importlib import import_module
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, Final
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import betterproto2
 
 from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.durable.attributes import is_kept, shared_attributes
 from orbit_net._cluster.actors.durable.compiled import compiled
 from orbit_net._cluster.actors.durable.conversion import (
     IGNORE_UNKNOWN,
@@ -111,9 +111,9 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
     later = [one.name for one in declared if not one.init]
     writers = [(name, f".{name}", one.plain, one.encode) for name, one in fields.items()]
     names, has_dict = frozenset(fields), any("__dict__" in vars(one) for one in kind.__mro__)
-    shared = _shared_attributes(kind) if stored else {}
+    shared = shared_attributes(kind) if stored else {}
     # Assignments bypass the constructor, which may reject or change them on reading.
-    reads_back = _has_own_constructor(kind) or bool(shared)
+    reads_back = has_own_constructor(kind) or bool(shared)
     checks_attributes = stored and has_dict
 
     def encode(value: Any) -> Any:
@@ -142,7 +142,7 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
             if mine != other and within(step, write, mine) != within(step, write, other):
                 raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", step)
         for name in sorted({*(value.__dict__ if has_dict else ()), *shared} - names):
-            if not _is_restored(kind, name, getattr(value, name), getattr(copy, name, _MISSING)):
+            if not is_kept(value, name, copy):
                 problem = f"it is not a field of {kind.__name__}, so it would not be saved; give it a type annotation"
                 raise Mismatch(problem, f".{name}")
 
@@ -169,7 +169,7 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
     return compiled(general, fields, checks_attributes=checks_attributes)
 
 
-def _has_own_constructor(kind: Any) -> bool:
+def has_own_constructor(kind: Any) -> bool:
     """Return whether creating a dataclass may do anything but assign its arguments to its fields."""
     fields = dataclasses.fields(kind)
     members = (inspect.getattr_static(kind, one.name, None) for one in fields)
@@ -183,45 +183,6 @@ def _has_own_constructor(kind: Any) -> bool:
         or (kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen)
         or any(inspect.isdatadescriptor(one) and not isinstance(one, MemberDescriptorType) for one in members)
     )
-
-
-def _shared_attributes(kind: Any) -> dict[str, Any]:
-    """Return copies of the containers that look like fields but have no annotation, such as ``tags = []``.
-
-    All instances, and so all actors, would share them. Each instance that is read gets its own instead.
-    """
-    annotated = {name for one in kind.__mro__ for name in inspect.get_annotations(one)}
-    found = {}
-    for name in dir(kind):
-        value = inspect.getattr_static(kind, name, None)
-        if type(value) in (list, dict, set) and not (name in annotated or name.isupper() or name.startswith("_")):
-            with suppress(Exception):  # it holds objects that cannot be state
-                if (copy := deepcopy(value)) == value:
-                    found[name] = copy
-    return found
-
-
-def _is_restored(kind: type, name: str, mine: Any, other: Any) -> bool:
-    """Return whether an attribute that is not a field is derived from the fields, so that reading restores it."""
-    if isinstance(inspect.getattr_static(kind, name, None), cached_property):
-        return True
-    has_no_value = _compares_by_identity(mine) and not hasattr(mine, "__dict__")  # such as a lock
-    try:
-        return bool(mine == other or (type(mine) is type(other) and (has_no_value or _have_equal_parts(mine, other))))
-    except (TypeError, ValueError):  # an array, whose comparison has no truth value
-        return type(mine) is type(other)
-
-
-def _compares_by_identity(value: Any) -> bool:
-    return not any("__eq__" in vars(kind) for kind in type(value).__mro__[:-1])
-
-
-def _have_equal_parts(mine: Any, other: Any) -> bool:
-    """Compare two helper objects of a class without ``__eq__``, one level deep."""
-    if not _compares_by_identity(mine) or isinstance(mine, Enum):
-        return False
-    simple = (str, int, float, bool, list, dict, set, type(None))
-    return all(vars(other).get(name) == one for name, one in vars(mine).items() if type(one) in simple)
 
 
 def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:

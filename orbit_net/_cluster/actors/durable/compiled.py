@@ -6,9 +6,10 @@ visitor. Everything else goes to the general converter, whose results and errors
 
 from __future__ import annotations
 
+import inspect
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, visitor
+from orbit_net._cluster.actors.durable.conversion import Converter, Mismatch, below, visitor
 from orbit_net._cluster.actors.durable.tags import TaggedDict
 
 if TYPE_CHECKING:
@@ -23,10 +24,8 @@ def {direction}(value):
             return general.{direction}(value)
         try:
 {conversions}
-        except Mismatch as error:
-            raise type(error)(error.problem, step + error.path) from None
-        except RecursionError:
-            raise Mismatch("the value is circular, or nested too deeply", step) from None
+        except (Mismatch, RecursionError) as error:
+            raise below(step, error) from None
         return {result}
     return general.{direction}(value)
 """
@@ -41,7 +40,7 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
     shape, names = general.shape, list(fields)
     assert shape is not None
     namespace: dict[str, Any] = {"general": general, "kind": shape.kind, "visitor": visitor.get, "Mismatch": Mismatch}
-    namespace |= {"TaggedDict": TaggedDict, "tag": shape.name, "names": frozenset(names)}
+    namespace |= {"below": below, "TaggedDict": TaggedDict, "tag": shape.name, "names": frozenset(names)}
     for index, one in enumerate(fields.values()):
         namespace |= {f"plain{index}": one.plain, f"encode{index}": one.encode, f"decode{index}": one.decode}
 
@@ -65,4 +64,6 @@ def compiled(general: Converter, fields: Mapping[str, Converter], *, checks_attr
         f"(type(value) is dict or type(value) is TaggedDict and value.tag == tag) and len(value) == {len(names)}"
     )
     encode = define("encode", is_instance, "value.{}", "{{{}}}", "{!r}: v{}")
-    return Converter(encode, define("decode", is_object, "value[{!r}]", "kind({})", "{}=v{}"), shape=shape)
+    is_positional = list(inspect.getfullargspec(shape.kind).args[1:]) == names  # which is faster
+    argument = "v{1}" if is_positional else "{}=v{}"
+    return Converter(encode, define("decode", is_object, "value[{!r}]", "kind({})", argument), shape=shape)

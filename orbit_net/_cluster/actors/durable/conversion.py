@@ -83,10 +83,15 @@ def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
     """Convert a part of a value, and prepend ``step`` to the path of a mismatch."""
     try:
         return convert(value)
-    except Mismatch as error:
-        raise type(error)(error.problem, step + error.path) from None
-    except RecursionError:
-        raise Mismatch("the value is circular, or nested too deeply", step) from None
+    except (Mismatch, RecursionError) as error:
+        raise below(step, error) from None
+
+
+def below(step: str, error: Mismatch | RecursionError) -> Mismatch:
+    """Return the error of a part of a value, with ``step`` before its path."""
+    if isinstance(error, Mismatch):
+        return type(error)(error.problem, step + error.path)
+    return Mismatch("the value is circular, or nested too deeply", step)
 
 
 def unexpected(expected: str, value: Any) -> Mismatch:

@@ -36,6 +36,9 @@ class Action(Enum):
     """Discard the turn, but save the document, so that no earlier attempt of the call is saved later."""
 
 
+COMMIT: Final = Action.COMMIT
+
+
 class Step(NamedTuple):
     """The end of a turn. ``result`` is the response, unless saving ``document`` fails."""
 
@@ -66,7 +69,7 @@ def after_success(
 
     A repeated call is recorded even if it changed nothing: that prevents its first attempt from being saved later.
     """
-    action = Action.JOIN if header.transaction else Action.COMMIT
+    action = Action.JOIN if header.transaction else COMMIT
     if not (has_changed(before, after) or header.repeated or (header.key and not header.derived)):
         return Step(action, result)
     receipts = after.receipts.with_success(header, fingerprint, result.value, now)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from json.encoder import encode_basestring_ascii as quote
 from typing import Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
@@ -50,7 +51,7 @@ class Header(NamedTuple):
 
     def text(self) -> str:
         """Return the wire form."""
-        return write_json(self[:3] if self[3:] == _RARE else self)
+        return f"[{quote(self.slot)},{self.sequence},{self.sent}]" if self[3:] == _RARE else write_json(self)
 
 
 NO_HEADER: Final = Header()

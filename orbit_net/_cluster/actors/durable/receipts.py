@@ -14,6 +14,7 @@ of that caller alone.
 
 from __future__ import annotations
 
+from json.encoder import encode_basestring as quote
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -71,6 +72,10 @@ class Receipt(NamedTuple):
 
 
 def _entry(name: str, receipt: Receipt) -> tuple[Receipt, str]:
+    at, request, result, failure, _ = receipt
+    if failure is None and result is not None and result.isascii() and name.isascii():  # the usual one, written faster
+        quoted = request if isinstance(request, int) else quote(request)
+        return receipt, f"{quote(name)}:[{at},{quoted},{quote(result)},null]"
     return receipt, write_unicode_json({name: receipt[:4]}, may_be_deep=False)[1:-1]
 
 

@@ -9,7 +9,7 @@ import anyio
 
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable import tags
-from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turn_context import TurnContext
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
@@ -61,7 +61,7 @@ class DurableRef(ActorRef):
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
     ) -> Any:
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
-        value = await super().carry(method, given, signature)
+        value = self._parsed(method, await self._send(method, given, signature))
         if signature is None:
             return value
         try:
@@ -79,7 +79,7 @@ class DurableRef(ActorRef):
                 given = schema.encode(*arguments)[is_named]
             else:
                 given = visiting(turn.unknown, schema.encode, *arguments)[is_named]
-            if tags.latest[0] is not before and (tree := within("", tags.tags_of, given)) is not None:
+            if tags.latest[0] is not before and (tree := tags.tags_of(given, tuples=False)) is not None:
                 return given, arguments_text(method, tree)
         except Mismatch as error:
             raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
@@ -106,7 +106,9 @@ class DurableRef(ActorRef):
             return await self._retried(method, arguments, signature, header._replace(tags=tagged) if tagged else header)
         index, slot, sequence = host.take_slot(reference)
         try:
-            header = Header(slot, sequence, host.now(), key=self._key, tags=tagged)
+            header = Header(slot, sequence, host.now(), False, self._key)
+            if tagged:
+                header = header._replace(tags=tagged)
             return await self._retried(method, arguments, signature, header)
         finally:
             host.free_slot(reference, index)

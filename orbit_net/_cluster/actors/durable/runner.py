@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _NULL: Final = InvocationValue("null")
-_COMMIT: Final = Action.COMMIT
 
 
 class Arrival(NamedTuple):
@@ -127,6 +126,9 @@ class DurableRunner:
             document = context.finish(self._actor)
         except Mismatch as error:
             return refusal(f"{name} left invalid {error}")
+        except Exception as error:  # noqa: BLE001 - from the code of the state's classes
+            _log.error("actor method %s.%s failed", self.reference, name, exc_info=True)
+            return failure_of(f"saving the changes of {name}", error)
         if decisions.has_changed(storage.snapshot.document, document):
             if storage.broken or self._activation.is_lost():
                 return refusal(f"the changes of {name} were not saved, because the activation has failed")
@@ -280,7 +282,7 @@ class DurableRunner:
             else:
                 step = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
         action, result, document = step
-        if action is _COMMIT:
+        if action is decisions.COMMIT:
             return await self._commit(context, document) or result
         if action is Action.SETTLE:
             self._end_turn(context)
@@ -301,6 +303,9 @@ class DurableRunner:
             return method, *context.arguments(method, given[0], given[1], context.header.tags)
         except Mismatch as error:
             raise InvocationFailed(f"invalid argument {error}") from None
+        except Exception as error:  # noqa: BLE001 - from the code of an argument's class
+            _log.error("actor method %s.%s failed", self.reference, method.name, exc_info=True)
+            raise InvocationFailed(failure_of("converting the arguments", error).description) from None
 
     async def _call(
         self,
@@ -469,6 +474,8 @@ class DurableRunner:
             positional, named = context.arguments(method, given, {}, write_json(reminder.tags))
         except (ValueError, TypeError) as error:
             return refusal(f"it does not fit the class: {error}")
+        except Exception as error:  # noqa: BLE001 - from the code of an argument's class
+            return failure_of("converting the arguments", error)
         if method.transactional:
             self._begin(context, method.name)
         # max_turn cancels only the method, and the turn goes on to postpone the reminder.

@@ -10,15 +10,18 @@ import dataclasses
 import logging
 import re
 from enum import Enum, auto
-from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._cluster.actors.durable import tags
 from orbit_net._cluster.actors.durable.assignments import Watch
-from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting, within
+from orbit_net._cluster.actors.durable.attributes import Derived, derived
+from orbit_net._cluster.actors.durable.conversion import Mismatch, below, visiting, within
 from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 from orbit_net._cluster.actors.durable.values import Converters
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -37,6 +40,7 @@ class Defaults(Enum):
     """They differ each time, like a new UUID, so the first turn that sees them saves them."""
 
 
+COMPLETE: Final = Defaults.NONE
 _CONSTANT: Final = Defaults.CONSTANT
 
 
@@ -79,33 +83,38 @@ class StateCodec:
         self._actor_name = actor_name
         converters = Converters(stored=True)
         self._encode, self._decode, *_ = converters.of(kind)
-        self._text = partial(stored_json, may_be_deep=converters.is_unbounded)
-        self._default = self.write(kind())
+        self._may_be_deep = converters.is_unbounded
+        self.has_constructors = converters.has_constructors
+        self._default = self._write_new(kind())
         self._reported: set[str] = set()
 
     def write(self, state: Any, unknown: UnknownFields | None = None, original: Any = None) -> StoredState:
         """Return the text of a state. ``unknown`` has the fields that were read with ``original``."""
         before = tags.latest[0]
-        if unknown is None or not unknown.keeps_unknown():
-            written = within("state", self._encode, state)
-        else:
-            written = within("state", lambda one: unknown.encode_state(self._encode, original, one), state)
-        text = within("state", self._text, written)
-        tree = None if tags.latest[0] is before else tags.tags_of(written)
-        return StoredState(text, "" if tree is None else within("state", stored_json, tree))
+        try:
+            if unknown is None or not unknown.keeps_unknown():
+                written = self._encode(state)
+            else:
+                written = unknown.encode_state(self._encode, original, state)
+            text = stored_json(written, may_be_deep=self._may_be_deep)
+            tree = None if tags.latest[0] is before else tags.tags_of(written)
+            return StoredState(text, "" if tree is None else stored_json(tree))
+        except (Mismatch, RecursionError) as error:
+            raise below("state", error) from None
 
     def read(self, stored: StoredState, unknown: UnknownFields | None = None) -> Any:
         """Return a new object. Without ``unknown``, a field that the class does not have is an error."""
         data = read_own_json(stored.text)
-        if stored.tags:
-            data = tags.with_tags(data, read_own_json(stored.tags))
-        if unknown is None:
-            return within("state", self._decode, data)
-        return visiting(unknown, within, "state", self._decode, data)
+        try:
+            if stored.tags:
+                data = tags.with_tags(data, read_own_json(stored.tags))
+            return self._decode(data) if unknown is None else visiting(unknown, self._decode, data)
+        except (Mismatch, RecursionError) as error:
+            raise below("state", error) from None
 
     def default(self) -> StoredState:
         """Return the state of an actor that has none stored."""
-        text, tree, _ = self.write(self._kind())
+        text, tree, _ = self._write_new(self._kind())
         is_constant = text == self._default.text and tree == self._default.tags
         return StoredState(text, tree, Defaults.CONSTANT if is_constant else Defaults.GENERATED)
 
@@ -127,14 +136,29 @@ class StateCodec:
             if self._is_new(name):
                 text = "the stored state of %s has the unknown field %s, which is kept as it is"
                 _log.warning(text, self._actor_name, name)
-        return self.write(state, unknown, state)
+        return self.write_derived(Derived(unknown.objects), state, unknown, state)
+
+    def _write_new(self, state: Any) -> StoredState:
+        """Write a state that only constructors have touched."""
+        return self.write_derived(Derived(_parts_of(state)), state) if self.has_constructors else self.write(state)
+
+    def write_derived(
+        self, attributes: Derived, state: Any, unknown: UnknownFields | None = None, original: Any = None
+    ) -> StoredState:
+        """Write a state, which may have the ``attributes`` that its constructors have set."""
+        token = derived.set(attributes)
+        try:
+            return self.write(state, unknown, original)
+        finally:
+            derived.reset(token)
 
     def report_references(self, actor: object, state: Any) -> None:
         """Log the attributes of an actor that refer to a part of a turn's state. Each name is checked once."""
         if vars(actor).keys() <= self._reported:
             return
         for name, value in vars(actor).items():
-            if self._is_new(name) and _is_part(value, state):
+            is_mutable = isinstance(value, (list, dict, set)) or dataclasses.is_dataclass(value)
+            if self._is_new(name) and is_mutable and any(part is value for part in _parts_of(state)):
                 text = "%s keeps a part of its state in self.%s; changes through it in later turns are not saved"
                 _log.warning(text, self._actor_name, name)
 
@@ -145,26 +169,27 @@ class StateCodec:
         return is_new
 
 
-def _is_part(part: Any, state: Any) -> bool:
-    """Return whether ``part`` is a container or dataclass within ``state``."""
-    if not (isinstance(part, (list, dict, set)) or dataclasses.is_dataclass(part)):
-        return False
-    left = [state]
+def _parts_of(state: Any) -> Iterator[Any]:
+    """Yield the containers and dataclasses within a state, each once."""
+    left, seen = [state], set()
     while left:
         value = left.pop()
-        if value is part:
-            return True
-        if isinstance(value, (list, tuple, dict)):
+        if id(value) in seen:
+            continue
+        if isinstance(value, (list, tuple, set, frozenset, dict)):
             left += value.values() if isinstance(value, dict) else value
         elif dataclasses.is_dataclass(value):
             left += [getattr(value, field.name, None) for field in dataclasses.fields(value)]
-    return False
+        else:
+            continue
+        seen.add(id(value))
+        yield value
 
 
 class WorkingState:
     """The state object of one turn. ``unknown`` has the unknown fields of the turn's arguments, if there are any."""
 
-    __slots__ = ("_codec", "_original", "_stored", "_watch", "replaced", "unknown", "value")
+    __slots__ = ("_codec", "_derived", "_original", "_stored", "_watch", "replaced", "unknown", "value")
 
     def __init__(self, codec: StateCodec, stored: StoredState | None, unknown: UnknownFields | None) -> None:
         self._codec = codec
@@ -174,7 +199,7 @@ class WorkingState:
         self.replaced = False
         """Whether the turn has assigned the state as a whole."""
         is_watched = stored.defaults is _CONSTANT
-        if is_watched and unknown is None:
+        if unknown is None and (is_watched or codec.has_constructors):
             unknown = UnknownFields()
         try:
             self.value = codec.read(stored, unknown)
@@ -185,15 +210,20 @@ class WorkingState:
             self.value = codec.read(stored, unknown)
         if is_watched and unknown is not None:
             self._watch = Watch(unknown.objects)
+        self._derived = Derived(unknown.objects) if unknown is not None and codec.has_constructors else None
         self.unknown = unknown
         self._original = self.value
 
     def changed(self, *, may_save: bool) -> StoredState | None:
         """Return the state if it has to be saved. Without ``may_save``, only if its content differs."""
-        new, old = self._codec.write(self.value, self.unknown, self._original), self._stored
+        codec, old = self._codec, self._stored
+        if self._derived is None:
+            new = codec.write(self.value, self.unknown, self._original)
+        else:
+            new = codec.write_derived(self._derived, self.value, self.unknown, self._original)
         if new.text != old.text or new.tags != old.tags:
             return new
-        if old.defaults is Defaults.NONE or not may_save:
+        if old.defaults is COMPLETE or not may_save:
             return None
         is_assigned = self.replaced or (self._watch is not None and self._watch.assigned)
         return new if is_assigned or old.defaults is Defaults.GENERATED else None

@@ -15,7 +15,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, id_of, parse_record, read_document
-from orbit_net._cluster.actors.durable.state import Defaults
+from orbit_net._cluster.actors.durable.state import COMPLETE
 from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
@@ -141,8 +141,8 @@ class Storage:
     def adopt(self, document: Document, version: int) -> None:
         """Record that the store has committed this activation's write."""
         fence = self.snapshot.fence if self._claim is None else self._claim.fence
-        if document.state is not None and document.state.defaults is not Defaults.NONE:
-            document = document._replace(state=document.state._replace(defaults=Defaults.NONE))
+        if document.state is not None and document.state.defaults is not COMPLETE:
+            document = document._replace(state=document.state._replace(defaults=COMPLETE))
         self.snapshot, self.trusted = Snapshot(version, fence, document), True
         if document.reminders:
             self._host.reminders.expect(document.due or 0)

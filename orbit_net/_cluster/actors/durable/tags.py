@@ -56,19 +56,19 @@ def tag_of(value: Any) -> str | None:
     return getattr(value, "tag", None) if isinstance(value, (TaggedDict, _List, _Text)) else None
 
 
-def tags_of(value: Any) -> Any:
-    """Return the tree of a JSON value's tags, or None if it has none."""
+def tags_of(value: Any, tuples: bool = True) -> Any:
+    """Return the tree of a JSON value's tags, or None if it has none. Without ``tuples``, those count as lists."""
     tag = value.tag if isinstance(value, (TaggedDict, _List, _Text)) else None  # type: ignore[union-attr]
     inside: Any = None
     if isinstance(value, dict):
         for name, one in value.items():
-            if type(one) not in _LEAVES and (node := tags_of(one)) is not None:
+            if type(one) not in _LEAVES and (node := tags_of(one, tuples)) is not None:
                 inside = inside or {}
                 inside[f".{name}"] = node
         return tag if inside is None else inside if tag is None else {"is": tag, **inside}
     if isinstance(value, (list, tuple)):
-        tag = _TUPLE if isinstance(value, tuple) else tag
-        if not _LEAVES.issuperset(map(type, value)) and any(nodes := [*map(tags_of, value)]):
+        tag = _TUPLE if tuples and isinstance(value, tuple) else tag
+        if not _LEAVES.issuperset(map(type, value)) and any(nodes := [tags_of(one, tuples) for one in value]):
             return nodes if tag is None else {"is": tag, "items": nodes}
     return tag
 

@@ -149,7 +149,7 @@ class TurnContext(WaitChain):
         try:
             schema.parameters.check(arguments, {})
             placed, _ = visiting(self.unknown, schema.encode, arguments, {})
-            return stored_json(placed), read_json(stored_json(tags_of(placed)))
+            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=False)))
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_orig
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.durable.classes import (
+    has_own_constructor,
     is_message,
     of_dataclass,
     of_message,
@@ -25,6 +26,7 @@ from orbit_net._cluster.actors.durable.conversion import (
     Converter,
     Mismatch,
     Shape,
+    below,
     checked,
     unexpected,
     visitor,
@@ -79,6 +81,12 @@ class Converters:
     def has_classes(self) -> bool:
         """Whether any annotation so far had a class with fields."""
         return any(one.shape is not None for one in self._classes.values())
+
+    @property
+    def has_constructors(self) -> bool:
+        """Whether any annotation so far had a dataclass whose constructor does more than assign its fields."""
+        kinds = (kind for kind in self._classes if dataclasses.is_dataclass(kind) and not is_message(kind))
+        return any(map(has_own_constructor, kinds))
 
     def of(self, annotation: Any, *, in_union: bool = False) -> Converter:
         """Return the converter of an annotation. Raises :class:`ConfigurationError` if it is not supported."""
@@ -191,10 +199,9 @@ def _items(convert: Callable[[Any], Any], plain: type | None, values: Any) -> li
         return list(values)
     converted: list[Any] = []
     try:
-        for value in values:
-            converted.append(convert(value))  # noqa: PERF401 - the length is the index of a mismatch
+        converted += map(convert, values)  # item by item, so the length is the index of a mismatch
     except Mismatch as error:
-        raise type(error)(error.problem, f"[{len(converted)}]{error.path}") from None
+        raise below(f"[{len(converted)}]", error) from None
     return converted
 
 

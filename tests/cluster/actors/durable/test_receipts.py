@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.actors.durable.header import Header, read_header
 from orbit_net._cluster.actors.durable.receipts import Receipts, read_receipts
 from orbit_net._cluster.actors.failure import classes_of, refusal
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
@@ -51,6 +51,14 @@ def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
     assert outcome(receipts, Header("new", 1, NOW)) is None
     large = saved(Receipts(), Header("a", 1, NOW), "1" * 20_000)
     assert "too large" in outcome(large, retry("a", 1, NOW)).description
+
+
+@pytest.mark.parametrize("text", ["a", '"\\\n\0', "é\ud800"])
+def test_any_key_and_result_is_read_as_it_was_written(text):
+    receipts = saved(Receipts(), Header(text, 1, NOW, key=text), json.dumps(text))
+    assert reloaded(receipts) == receipts
+    assert json.loads(outcome(reloaded(receipts), Header(key=text)).value) == text
+    assert read_header(Header(text, 1, NOW).text()) == Header(text, 1, NOW)
 
 
 def test_size_of_a_result_is_counted_in_utf8():

@@ -178,24 +178,39 @@ async def test_time_zone_of_an_argument_reaches_timers_and_reminders(actor_clust
 
 
 @dataclass
+class Item:
+    size: int = 0
+
+
+@dataclass
 class Derived:
-    items: list[int] = field(default_factory=list)
+    items: list[Item] = field(default_factory=lambda: [Item(1)])
 
     def __post_init__(self):
-        self.lock, self.kind = threading.Lock(), "list"
+        self.lock, self.identity, self.count, self.seen = threading.Lock(), uuid4(), len(self.items), {"sizes": []}
+        for item in self.items:
+            item.parent = self
 
     @cached_property
     def total(self):
-        return sum(self.items)
+        return sum(item.size for item in self.items)
+
+    def add(self, size):
+        self.items.append(Item(size))
+        self.items[-1].parent = self
 
 
-async def test_attributes_that_reading_restores_are_allowed(actor_cluster):
+async def test_attributes_that_a_constructor_derives_are_allowed_unless_a_turn_changes_them(actor_cluster):
     kind = scripted(Derived)
-    actor = (await actor_cluster(kind)).actor(kind)
-    await run(actor, lambda self: (self.state.total, self.state.items.append(2)))
-    assert await run(actor, lambda self: self.state.total) == 2
-    with pytest.raises(InvocationFailed, match=r"state\.kind: it is not a field"):
-        await run(actor, lambda self: setattr(self.state, "kind", "set"))
+    cluster = await actor_cluster(kind)
+    await run(cluster.actor(kind), lambda self: (self.state.total, self.state.add(2)))
+    await cluster.restart()
+    actor = cluster.actor(kind)
+    assert await run(actor, lambda self: (self.state.total, self.state.items[1].parent.count)) == (3, 2)
+    with pytest.raises(InvocationFailed, match=r"state\.count: it is not a field"):
+        await run(actor, lambda self: setattr(self.state, "count", 7))
+    with pytest.raises(InvocationFailed, match=r"state\.seen: it is not a field"):
+        await run(actor, lambda self: self.state.seen["sizes"].append(1))
 
 
 @dataclass(slots=True)
