@@ -47,6 +47,13 @@ class Authority:
         """Return a new pair that is good for both sides; ``hosts`` None leaves its alternative names out."""
         return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer)
 
+    def revoke(self, *pairs):
+        """Return a revocation list of these pairs, as PEM."""
+        serials = [pair.serial for pair in pairs]
+        return x509.pem(
+            "X509 CRL", x509.revocation_list(serials=serials, start=NOW - DAY, end=NOW + DAY, **self._issuer)
+        )
+
     def expired(self, common_name="node-1", **options):
         """Return a pair whose time is over."""
         return self.issue(common_name, start=NOW - 3 * DAY, end=NOW - 2 * DAY, **options)

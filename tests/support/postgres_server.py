@@ -1,8 +1,9 @@
-"""A real PostgreSQL server on loopback, which a test can kill and start again."""
+"""Real PostgreSQL servers on loopback, which a test can kill and start again, and PgBouncer."""
 
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import time
@@ -19,14 +20,19 @@ PASSWORD = "s3cret/of@the:test"
 """It has characters that a URL must escape."""
 
 _FOUND = [*filter(None, [os.environ.get("POSTGRES_BIN")]), *sorted(Path("/usr/lib/postgresql").glob("*/bin"))[::-1]]
+_PGBOUNCER = os.environ.get("PGBOUNCER") or shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
 # PostgreSQL does not run as root.
 _USER = {"user": "nobody", "group": 65534, "extra_groups": []} if os.name == "posix" and os.geteuid() == 0 else {}
 
 
 class Postgres:
-    """A server whose user ``orbit`` logs in with SCRAM. ``pair`` is its TLS certificate, if it has one."""
+    """A server whose user ``orbit`` logs in with SCRAM.
 
-    def __init__(self, folder, pair=None, **options):
+    ``pair`` is its TLS certificate, ``ca`` the authority of its clients, and ``rules`` the first lines of
+    ``pg_hba.conf``. With ``primary`` it is a standby of that server.
+    """
+
+    def __init__(self, folder, pair=None, *, ca=None, rules="", primary=None, **options):
         self.folder = Path(folder)
         [self.port] = free_ports(1)
         self._process = None
@@ -38,15 +44,25 @@ class Postgres:
             files = pair.write(self.folder, "server")
             os.chmod(files["private_key"], 0o600)
             self._options |= {"ssl": "on", "ssl_cert_file": files["certificate"], "ssl_key_file": files["private_key"]}
+        if ca is not None:
+            (self.folder / "ca.crt").write_bytes(ca.pem)
+            self._options["ssl_ca_file"] = self.folder / "ca.crt"
         for path in (self.folder, *self.folder.iterdir()) if _USER else ():
             shutil.chown(path, _USER["user"])
         arguments = ["-U", "orbit", "-A", "scram-sha-256", "--pwfile=password", "-E", "UTF8", "--no-locale", "-N"]
-        self._run("initdb", "-D", "data", *arguments).check_returncode()
+        if primary is None:
+            self._run("initdb", "-D", "data", *arguments).check_returncode()
+        else:
+            self._run("pg_basebackup", "-D", "data", "-RN", "-c", "fast", "-p", str(primary.port)).check_returncode()
+        hba = self.folder / "data" / "pg_hba.conf"
+        hba.write_text(f"{rules}\n{hba.read_text('utf-8')}", "utf-8")
 
     def _run(self, program, *arguments):
         environment = {"PGHOST": "127.0.0.1", "PGPORT": str(self.port), "PGUSER": "orbit", "PGPASSWORD": PASSWORD}
+        environment["HOME"] = str(self.folder)
         command = [Path(_FOUND[0], program), *arguments]
-        return subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, **_USER)
+        user = {} if program == "psql" else _USER  # psql reads the test's certificates
+        return subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, **user)
 
     def start(self):
         """Start the server with the data that it had, and wait until it accepts connections."""
@@ -67,16 +83,27 @@ class Postgres:
             self._process.wait()
             self._process = None
 
+    def promote(self):
+        """Make a standby the primary, and wait until it accepts writes."""
+        assert self.sql("SELECT pg_promote()") == "t"
+
+    def wait_for(self, statement, expected):
+        """Poll until a query has the expected output."""
+        deadline = time.monotonic() + HANG
+        while (found := self.sql(statement)) != expected:
+            assert time.monotonic() < deadline, found
+            time.sleep(0.02)
+
     def sql(self, statement, database="postgres"):
         """Run a statement with psql, and return its output."""
         done = self._run("psql", "-XAt", "-d", database, "-c", statement)
         assert not done.returncode, done.stderr
         return done.stdout.strip()
 
-    def new_database(self):
+    def new_database(self, options=""):
         """Create an empty database, and return its name."""
         name = f"test{next(self._names)}"
-        self.sql(f"CREATE DATABASE {name}")
+        self.sql(f"CREATE DATABASE {name} {options}")
         return name
 
     def url(self, database, query="", *, port=None, host="127.0.0.1"):
@@ -102,3 +129,59 @@ def postgres(pair=None, **options):
             yield server
         finally:
             server.kill()
+
+
+@contextmanager
+def replicated(**options):
+    """Run a primary and its synchronous standby."""
+    with (
+        postgres(synchronous_standby_names="*", **options) as primary,
+        postgres(primary=primary, **options) as standby,
+    ):
+        primary.wait_for("SELECT sync_state FROM pg_stat_replication", "sync")
+        yield primary, standby
+
+
+_POOLER = """
+[databases]
+* = host=127.0.0.1 port={server}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = scram-sha-256
+auth_file = users
+pool_mode = transaction
+default_pool_size = 3
+server_round_robin = 1
+"""
+
+
+@contextmanager
+def pgbouncer(server):
+    """Run PgBouncer in transaction mode, and yield its port. Successive transactions get different connections."""
+    if _PGBOUNCER is None:
+        pytest.skip("no PgBouncer: install it with 'apt-get install pgbouncer', or set $PGBOUNCER")
+    [port] = free_ports(1)
+    with tempfile.TemporaryDirectory(prefix="orbit-pgbouncer-") as folder:
+        Path(folder, "pgbouncer.ini").write_text(_POOLER.format(server=server.port, port=port), "utf-8")
+        Path(folder, "users").write_text(f'"orbit" "{PASSWORD}"\n', "utf-8")
+        for path in (folder, *Path(folder).iterdir()) if _USER else ():
+            shutil.chown(path, _USER["user"])
+        with Path(folder, "log").open("wb") as log:
+            process = subprocess.Popen([_PGBOUNCER, "pgbouncer.ini"], cwd=folder, stdout=log, stderr=log, **_USER)
+        try:
+            deadline = time.monotonic() + HANG
+            while not _is_listening(port):
+                assert process.poll() is None, Path(folder, "log").read_text("utf-8")
+                assert time.monotonic() < deadline
+                time.sleep(0.02)
+            yield port
+        finally:
+            process.kill()
+            process.wait()
+
+
+def _is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,5 +1,6 @@
 """Each state store on its real database, and a TCP relay that breaks the connection at a chosen request."""
 
+import os
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
@@ -14,7 +15,7 @@ from orbit_net.directory import EtcdClient
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig
 from support.etcd_server import BINARY, Etcd, free_ports, needs_etcd
-from support.postgres_server import postgres
+from support.postgres_server import pgbouncer, postgres
 
 _namespaces = count()
 
@@ -25,6 +26,22 @@ def postgres_server(site):
     # A crash of the process loses nothing without fsync, and recovery would sync every file of every database.
     with postgres(site.server, fsync="off") as server:
         yield server
+
+
+@pytest.fixture(scope="session")
+def pgbouncer_port(postgres_server):
+    """The port of a PgBouncer in transaction mode, in front of ``postgres_server``."""
+    with pgbouncer(postgres_server) as port:
+        yield port
+
+
+@pytest.fixture(autouse=True)
+def no_libpq_defaults(monkeypatch, tmp_path_factory):
+    """Hide the developer's own ``PG*`` variables, password file and certificates."""
+    for name in [name for name in os.environ if name.startswith("PG")]:
+        monkeypatch.delenv(name)
+    for name in ("HOME", "APPDATA", "PGSYSCONFDIR"):
+        monkeypatch.setenv(name, str(tmp_path_factory.getbasetemp() / "no-home"))
 
 
 @pytest.fixture(scope="session")

@@ -10,7 +10,7 @@ import secrets
 from functools import cache, reduce
 from operator import xor
 
-__all__ = ["Key", "certificate", "pem"]
+__all__ = ["Key", "certificate", "pem", "revocation_list"]
 
 # The curve P-256 (SEC 2, section 2.4.2): its prime, its order and its generator.
 _P = 2**256 - 2**224 + 2**192 + 2**96 - 1
@@ -95,6 +95,14 @@ def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=N
         key.public,
         _der(0xA3, _sequence(*extensions)),
     )
+    return _sequence(signed, algorithm, _bits(issuer_key.sign(signed)))
+
+
+def revocation_list(*, serials, issuer, issuer_key, start, end):
+    """Return a certificate revocation list as DER (RFC 5280, section 5)."""
+    algorithm = _sequence(_oid("ecdsa-with-SHA256"))
+    revoked = _sequence(*(_sequence(_integer(serial), _time(start)) for serial in serials))
+    signed = _sequence(algorithm, _name(issuer), _time(start), _time(end), revoked)
     return _sequence(signed, algorithm, _bits(issuer_key.sign(signed)))
 
 

@@ -25,7 +25,7 @@ from orbit_net._cluster.node.kinds import (
     WrongValue,
     is_secret,
 )
-from orbit_net._cluster.state.postgres_url import URL_FORM, PostgresUrl
+from orbit_net._cluster.state import postgres_string
 from orbit_net.directory import EtcdSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -144,6 +144,21 @@ class DirectorySettings(_Section):
         return TlsConfig(certificate=self.certificate, private_key=self.private_key, ca=self.ca)
 
 
+@dataclass(frozen=True, slots=True)
+class _ConnectionString(Secret):
+    """A connection string of libpq. The error has the cause, because it cannot show the value."""
+
+    allowed: str = "a URL such as 'postgresql://user@host:5432/database', or libpq's keyword=value pairs"
+
+    def read(self, value: Any) -> str:
+        text = Secret.read(self, value)
+        try:
+            postgres_string.parse(text)
+        except ConfigurationError as error:
+            raise WrongValue(value, f"a valid connection string, but {error}") from None
+        return text
+
+
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)
 class StateSettings(_Section):
@@ -153,11 +168,13 @@ class StateSettings(_Section):
     """
 
     postgres: str | None = key(
-        Secret(URL_FORM, PostgresUrl.parse),
-        "the URL of a PostgreSQL database for the state of durable actors; needs the extra `postgres`",
+        _ConnectionString(),
+        "the PostgreSQL database for the state of durable actors; needs the extra `postgres`",
         None,
     )
-    password: str | None = key(Secret(), "the PostgreSQL password, instead of one in the URL", None)
+    password: str | None = key(
+        Secret(), "the PostgreSQL password, instead of one in `postgres`, `PGPASSWORD` or `.pgpass`", None
+    )
     connections: int = key(Count(), "maximum pooled connections to PostgreSQL", 4)
     timeout: float = key(Span(), "timeout of one request to the state store", 10.0)
 

@@ -16,7 +16,7 @@ from orbit_net._cluster.node.sections import MEMORY
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.postgres_url import PostgresUrl
+from orbit_net._cluster.state.postgres_settings import PostgresSettings
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -98,9 +98,11 @@ def _new_backend(config: NodeConfig, address: Callable[[], Awaitable[str]] | Non
         from orbit_net._cluster.state.postgres import postgres_backend  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"state.postgres needs {error.name}: {install_command('postgres')}") from None
-    url = PostgresUrl.parse(settings.postgres)
-    url = replace(url, password=settings.password or url.password)
-    return postgres_backend(url, config.node.namespace, connections=settings.connections, timeout=settings.timeout)
+    try:
+        database = PostgresSettings.load(settings.postgres, os.environ, settings.password)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"the settings of state.postgres are invalid: {error}") from None
+    return postgres_backend(database, config.node.namespace, connections=settings.connections, timeout=settings.timeout)
 
 
 class NodeStore:

@@ -26,6 +26,10 @@ class Unusable(StorageError):
     """The store cannot be used until an operator acts: its format, its permissions or the credentials are wrong."""
 
 
+class Locked(CommitFailed):
+    """Another transaction holds a lock. A commit with this outcome was not applied, and may be sent again."""
+
+
 class Backend(Protocol):
     """A database that executes batches. Every call ends within its timeout; failures are :class:`StorageError`."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import aclosing
+from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -11,7 +12,7 @@ import anyio
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._base.aio.tasks import Openable, Signal, TaskOwner
-from orbit_net._cluster.state.backend import PAGE
+from orbit_net._cluster.state.backend import PAGE, Locked
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_WRITES, CommitFailed, CommitUnknown
 from orbit_net.errors import StorageError
 
@@ -29,6 +30,9 @@ _MAX_BATCH_WRITES: Final = 160
 _OVERHEAD: Final = 512
 """Bytes allowed for the keys and conditions of a write, in addition to five copies of the actor's ID."""
 _READERS: Final = 2
+_FIRST_BACKOFF: Final = 0.004
+_MAX_BACKOFF: Final = 0.25
+"""Seconds until a commit that met a lock is queued again. The jitter separates it from the rest of its batch."""
 
 
 class _Request:
@@ -66,7 +70,8 @@ class BatchedStore(Openable):
     """A :class:`~orbit_net._cluster.state.store.StateStore` on a database, which it first contacts on first use.
 
     A request never waits for others to arrive: a batch is what was queued while the earlier ones ran. A request that is
-    still queued after ``timeout`` seconds fails without being sent.
+    still queued after ``timeout`` seconds fails without being sent. A commit of an actor that another transaction has
+    locked is repeated for ``timeout`` seconds, and holds up no batch meanwhile.
     """
 
     def __init__(self, backend: Backend, timeout: float) -> None:
@@ -76,6 +81,7 @@ class BatchedStore(Openable):
         self._commits = _Queue(CommitFailed)
         self._tasks = TaskOwner("a state store")
         self._prepared = False
+        self._random = Random()
         self._clock: Callable[[], float] = anyio.current_time
         self._new_wakeup: Callable[[], Wakeup] = anyio.Event
 
@@ -112,8 +118,17 @@ class BatchedStore(Openable):
         """Apply all writes or none, and return the versions."""
         if len(writes) > MAX_WRITES or sum(len(write.data or b"") for write in writes) > MAX_COMMIT_BYTES:
             raise CommitFailed(f"a commit may have at most {MAX_WRITES} actors and {MAX_COMMIT_BYTES} bytes")
-        versions: Sequence[int] = await self._submit(self._commits, writes)
-        return versions
+        deadline, backoff = self._clock() + self._timeout, _FIRST_BACKOFF
+        while True:
+            try:
+                versions: Sequence[int] = await self._submit(self._commits, writes)
+            except Locked as error:
+                if self._clock() + backoff >= deadline:
+                    raise CommitFailed(f"timed out after {self._timeout:g} s: {error}") from None
+            else:
+                return versions
+            await anyio.sleep(self._random.uniform(0, backoff))
+            backoff = min(2 * backoff, _MAX_BACKOFF)
 
     async def due(self, until: int, *, after: Due | None = None, limit: int) -> Sequence[Due]:
         """Return the next entries of the reminder index."""

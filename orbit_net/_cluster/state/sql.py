@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 import anyio
 from anyio import to_thread
 
-from orbit_net._cluster.state.backend import PAGE, rejection
+from orbit_net._cluster.state.backend import PAGE, Locked, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record
 from orbit_net.errors import StorageError
 
@@ -31,11 +31,14 @@ class Session(Protocol):
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
         """Return the records that exist."""
 
-    def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int]]:
-        """Start a transaction, lock these actors, and return the versions and fencing tokens of their records."""
+    def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int] | None]:
+        """Start a transaction, lock these actors, and return the versions and fencing tokens of their records.
+
+        An actor that another transaction has locked is not waited for, and maps to None.
+        """
 
     def put(self, writes: Sequence[Write]) -> None:
-        """Write the records, each with the next version."""
+        """Write the records, each with the next version. After :class:`Locked`, it has rolled back and stays open."""
 
     def commit(self) -> None:
         """Commit durably. Raises :class:`CommitFailed` if the transaction was certainly rolled back."""
@@ -59,12 +62,15 @@ class _Attempt:
     def __init__(self) -> None:
         self._lock = Lock()
         self.abandoned = self.committing = False
+        self.stage = "waiting for a free connection"
+        """What the thread is doing, for the message of a timeout."""
 
     def start_commit(self) -> None:
         with self._lock:
             if self.abandoned:
                 raise CommitFailed("the commit timed out")
             self.committing = True
+        self.stage = "waiting for the response to COMMIT"
 
     def abandon(self) -> None:
         with self._lock:
@@ -95,17 +101,26 @@ class _Pool:
                 )
         finally:
             attempt.abandon()
-        raise StorageError(f"a request to {self._name} timed out after {self._timeout:g} s")
+        raise StorageError(f"a request to {self._name} timed out after {self._timeout:g} s while {attempt.stage}")
 
     def _work(self, work: Callable[[Session], Result], attempt: _Attempt, retry: bool) -> Result:
+        earlier = ""
         while True:
             with self._lock:
                 idle = self._idle.pop() if self._idle else None
             try:
+                attempt.stage = f"connecting{earlier}"
                 with self._borrowed(idle or self._connect()) as session:
+                    attempt.stage = f"waiting for a response{earlier}"
                     return work(session)
-            except StorageError:
-                # The server may have closed an idle connection, for example by a restart.
+            except Locked:
+                raise
+            except StorageError as error:
+                earlier = f", after {error}"
+                # After a restart or a failover all connections are dead, and each could take a timeout to show it.
+                with self._lock:
+                    others, self._idle = self._idle, []
+                _close_all(others)
                 if idle is None or not retry or attempt.committing or attempt.abandoned:
                     raise
 
@@ -172,16 +187,25 @@ class SqlBackend:
         attempt = _Attempt()
 
         def work(session: Session) -> Sequence[Outcome]:
-            stored = session.lock([write for commit in commits for write in commit])
+            found = session.lock([write for commit in commits for write in commit])
+            stored = {actor: record for actor, record in found.items() if record is not None}
             outcomes: list[Outcome] = []
             accepted: list[Write] = []
             for commit in commits:
-                rejected = rejection(commit, stored)
+                locked = [write.actor for write in commit if write.actor in found and write.actor not in stored]
+                rejected = (
+                    Locked(f"{self.name}: another transaction holds a lock on {locked[0]}")
+                    if locked
+                    else rejection(commit, stored)
+                )
                 outcomes.append(rejected or [write.version + (write.data is not None) for write in commit])
                 if rejected is None:
                     accepted += [write for write in commit if write.data is not None]
             if accepted:
-                session.put(accepted)
+                try:
+                    session.put(accepted)
+                except Locked as error:
+                    return [error] * len(commits)
                 attempt.start_commit()
             session.commit()
             return outcomes

@@ -1,3 +1,3 @@
-from support.state_stores import etcd_member, postgres_server
+from support.state_stores import etcd_member, no_libpq_defaults, pgbouncer_port, postgres_server
 
-__all__ = ["etcd_member", "postgres_server"]
+__all__ = ["etcd_member", "no_libpq_defaults", "pgbouncer_port", "postgres_server"]

@@ -14,13 +14,17 @@ from support.state_stores import keyspace_store, new_namespace, outcomes, store_
 pytestmark = pytest.mark.anyio
 
 LARGEST = 2**63 - 1
-SERVERS = [pytest.param(kind, marks=[pytest.mark.slow, pytest.mark.once]) for kind in ("etcd", "postgres")]
+SERVERS = [pytest.param(kind, marks=[pytest.mark.slow, pytest.mark.once]) for kind in ("etcd", "postgres", "pgbouncer")]
 
 
 @pytest.fixture(params=["memory", "sqlite", "keyspace", *SERVERS])
 def server(request):
-    name = {"etcd": "etcd_member", "postgres": "postgres_server"}.get(request.param)
-    return request.param, name and request.getfixturevalue(name)
+    name = {"etcd": "etcd_member", "postgres": "postgres_server", "pgbouncer": "postgres_server"}.get(request.param)
+    process = name and request.getfixturevalue(name)
+    if name == "postgres_server":
+        port = request.getfixturevalue("pgbouncer_port") if request.param == "pgbouncer" else None
+        return request.param, process.url("postgres", port=port)
+    return request.param, process
 
 
 @pytest.fixture
@@ -38,7 +42,7 @@ async def stores(server, tmp_path):
         elif kind == "etcd":
             new = partial(store_of, new_namespace(), directory={"kind": "etcd", "endpoints": [process.endpoint]})
         else:
-            new = partial(store_of, new_namespace(), state={"postgres": process.url("postgres")})
+            new = partial(store_of, new_namespace(), state={"postgres": process})
         yield [await stack.enter_async_context(new()) for _ in range(2)]
 
 

@@ -106,8 +106,9 @@ async def test_wrong_password_fails_the_start_but_a_server_that_is_down_does_not
         ("postgresql://orbit:12/s3cret@127.0.0.1/bank", 1),
         ("postgresql://orbit:s3cret@127.0.0.1:port/bank", 1),
         (f"{URL}?sslmode=maybe", 1),
-        (f"{URL}?password=s3cret", 1),
-        ("host=127.0.0.1 password=s3cret", 1),
+        (f"{URL}?password=s3cret", 0),
+        ("host=127.0.0.1 password=s3cret", 0),
+        ("host=127.0.0.1 password=my s3cret", 1),
     ],
 )
 def test_url_is_validated_and_never_shown(tmp_path, capsys, url, status):

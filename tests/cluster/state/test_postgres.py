@@ -1,6 +1,8 @@
-"""The PostgreSQL store against a real server: TLS, credentials, broken connections and a crash."""
+"""The PostgreSQL store against real servers: broken connections, locks, encodings, a pooler and failover."""
 
+import socket
 import traceback
+from contextlib import closing
 
 import anyio
 import pytest
@@ -8,7 +10,7 @@ import pytest
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record, Write
 from orbit_net.errors import StorageError
-from support.postgres_server import PASSWORD
+from support.postgres_server import PASSWORD, replicated
 from support.state_stores import new_namespace, outcomes, relay, store_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once]
@@ -119,3 +121,188 @@ async def test_pool_is_limited(postgres_server):
             for _ in range(20):
                 tasks.start_soon(lambda: store.scan(limit=1))
         assert postgres_server.sql(f"SELECT count(*) FROM pg_stat_activity WHERE {ours}") in ("1", "2")
+
+
+def operator(server, database="postgres"):
+    """Return a connection for transactions that stay open."""
+    from pg8000.native import Connection
+
+    return closing(Connection("orbit", host="127.0.0.1", port=server.port, database=database, password=PASSWORD))
+
+
+@pytest.mark.parametrize(
+    ("statement", "version"),
+    [
+        ("SELECT 1 FROM orbit_actors WHERE namespace = '{}' AND actor = 'A/20' FOR UPDATE", 1),
+        ("DELETE FROM orbit_actors WHERE namespace = '{}' AND actor = 'A/20'", 1),
+        ("INSERT INTO orbit_actors VALUES ('{}', 'A/20', 1, 0, '1')", 0),
+    ],
+)
+async def test_locked_row_delays_only_its_own_actor(postgres_server, statement, version):
+    async def save(number):
+        assert await store.commit([Write(f"A/{number}", version, 0, b"2")]) == [version + 1]
+        saved.add(number)
+        if len(saved) == 39:
+            others_saved.set()
+
+    namespace, saved, others_saved = new_namespace(), set(), anyio.Event()
+    async with on(postgres_server.url("postgres"), namespace, connections=1, timeout=60) as store:
+        await store.prepare()
+        await outcomes(*((store, [Write(f"A/{number}", 0, 0, b"1")]) for number in range(40 * version)))
+        with operator(postgres_server) as other, anyio.fail_after(30):
+            other.run(f"BEGIN; {statement.format(namespace)}")
+            async with anyio.create_task_group() as tasks:
+                for number in range(40):
+                    tasks.start_soon(save, number)
+                await others_saved.wait()
+                assert 20 not in saved
+                assert (await store.load("A/20") is not None) == bool(version)
+                other.run("ROLLBACK")
+    assert len(saved) == 40
+
+
+async def test_lock_that_outlasts_the_timeout_is_named_and_nothing_is_saved(postgres_server):
+    database = postgres_server.new_database()
+    async with on(postgres_server.url(database), timeout=1.5) as store:
+        await store.commit([Write("A/a", 0, 0, b"1")])
+        with operator(postgres_server, database) as other:
+            other.run("BEGIN; UPDATE orbit_actors SET data = '2'")
+            with pytest.raises(CommitFailed, match="another transaction holds a lock on A/a"):
+                await store.commit([Write("A/b", 0, 0, b"3"), Write("A/a", 1, 0, b"3")])
+            other.run("LOCK TABLE orbit_actors")
+            with pytest.raises(StorageError, match="another transaction holds a lock"):
+                await store.load("A/a")
+            other.run("ROLLBACK")
+        assert await store.scan(limit=5) == [Record("A/a", 1, 0, b"1")]
+
+
+@pytest.mark.parametrize("encoding", ["UTF8", "SQL_ASCII"])
+async def test_non_ascii_text_is_stored_byte_for_byte(postgres_server, monkeypatch, encoding):
+    monkeypatch.setenv("PGCLIENTENCODING", "LATIN1")
+    monkeypatch.setenv("PGOPTIONS", "-c client_encoding=LATIN1")
+    database = postgres_server.new_database(f"ENCODING {encoding} TEMPLATE template0")
+    data = '{"größe":\t"é e\u0301 日本 😀 \x7f\x80\u2028\ufeff\uffff\U0010ffff \\u00e9 \\ud800 \\u0000"}\r\n'.encode()
+    async with on(postgres_server.url(database), "größe") as store:
+        await store.commit([Write("A/a", 0, 0, data)])
+        assert await store.load("A/a") == Record("A/a", 1, 0, data)
+        assert [record.data async for page in store.snapshot() for record in page] == [data]
+    stored = postgres_server.sql("SELECT encode(convert_to(data, 'SQL_ASCII'), 'hex') FROM orbit_actors", database)
+    assert stored == data.hex()
+
+
+async def test_other_encoding_is_rejected(postgres_server):
+    async with on(postgres_server.url(postgres_server.new_database("ENCODING LATIN1 TEMPLATE template0"))) as store:
+        with pytest.raises(Unusable, match="LATIN1"):
+            await store.prepare()
+
+
+async def test_durability_settings_that_are_off_are_logged_once_and_saves_stay_synchronous(postgres_server, caplog):
+    database = postgres_server.new_database()
+    postgres_server.sql(f"ALTER DATABASE {database} SET synchronous_commit = off")
+    async with on(postgres_server.url(database)) as store:
+        await store.prepare()
+        postgres_server.sql(
+            "ALTER TABLE orbit_actors ADD was text DEFAULT current_setting('synchronous_commit')", database
+        )
+        await store.commit([Write("A/a", 0, 0, b"1")])
+        assert [page async for page in store.snapshot()]  # on another connection
+    assert postgres_server.sql("SELECT was FROM orbit_actors", database) == "on"
+    assert caplog.text.count("fsync = off") == caplog.text.count("synchronous_commit = off") == 1
+
+
+async def test_pgbouncer_serves_more_connections_than_it_has_and_keeps_no_settings(postgres_server, pgbouncer_port):
+    async def count(store, actor):
+        for version in range(10):
+            assert await store.commit([Write(actor, version, 0, b"%d" % version)]) == [version + 1]
+            assert (await store.load(actor)).data == b"%d" % version
+
+    database = postgres_server.new_database()
+    url = postgres_server.url(database, port=pgbouncer_port)
+    async with on(url) as one, on(url) as other, anyio.create_task_group() as tasks:
+        for number in range(40):
+            tasks.start_soon(count, (one, other)[number % 2], f"A/{number}")
+    leftovers = (
+        "SELECT current_setting('statement_timeout'), current_setting('enable_seqscan'), "
+        "(SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' "
+        "AND pid = pg_backend_pid())"
+    )
+    assert {postgres_server.sql(leftovers, url) for _ in range(3)} == {"0|on|0|0"}
+
+
+@pytest.mark.parametrize(
+    ("query", "cause"), [("?password=wrong", "authentication failed"), ("?options=-cjit%3Doff", "parameter: options")]
+)
+async def test_rejection_by_pgbouncer_is_permanent(postgres_server, pgbouncer_port, query, cause):
+    async with on(postgres_server.url("postgres", query, port=pgbouncer_port)) as store:
+        with pytest.raises(Unusable, match=cause):
+            await store.prepare()
+
+
+async def test_unresponsive_host_is_skipped_and_then_tried_last(postgres_server):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        hosts = f"127.0.0.1:{silent.getsockname()[1]},127.0.0.1"
+        async with on(postgres_server.url("postgres", "?connect_timeout=1", host=hosts), timeout=60) as store:
+            with anyio.fail_after(20):
+                await store.prepare()
+                await store.commit([Write("A/a", 0, 0, b"1")])
+            assert [page async for page in store.snapshot()]  # on another connection
+        silent.setblocking(False)
+        silent.accept()[0].close()
+        with pytest.raises(BlockingIOError):
+            silent.accept()
+
+
+async def test_server_that_stops_responding_costs_one_timeout_for_all_idle_connections(postgres_server):
+    async with relay(postgres_server.port) as link:
+        async with on(postgres_server.url("postgres", "?sslmode=disable", port=link.port), timeout=1.5) as store:
+            await store.prepare()
+            async with anyio.create_task_group() as tasks:
+                for _ in range(20):
+                    tasks.start_soon(lambda: store.scan(limit=1))
+            idle = list(store.backend._pool._idle)
+            assert len(idle) > 1
+            link.at(b"orbit_actors", "stall")
+            with pytest.raises(StorageError, match=r"timed out after 1\.5 s while"):
+                await store.load("A/a")
+            with anyio.fail_after(20):
+                while any(session._connection.socket.fileno() >= 0 for session in idle):
+                    assert await store.load("A/a") is None
+
+
+async def test_read_only_primary_is_rejected_only_for_read_write(postgres_server):
+    database = postgres_server.new_database()
+    async with on(postgres_server.url(database)) as store:
+        await store.prepare()
+    postgres_server.sql(f"ALTER DATABASE {database} SET default_transaction_read_only = on")
+    async with on(postgres_server.url(database)) as store:
+        assert await store.load("A/a") is None
+        with pytest.raises(CommitFailed, match="read-only transaction"):
+            await store.commit([Write("A/a", 0, 0, b"1")])
+    async with on(postgres_server.url(database, "?target_session_attrs=read-write")) as store:
+        with pytest.raises(StorageError, match="the server is read-only"):
+            await store.prepare()
+
+
+async def test_standby_is_used_only_after_its_promotion(caplog):
+    with replicated() as (primary, standby):
+        async with on(primary.url("postgres", host=f"127.0.0.1:{standby.port},127.0.0.1")) as store:
+            await store.commit([Write("A/a", 0, 0, b"1")])
+            primary.kill()
+            with pytest.raises(StorageError) as caught:
+                await store.load("A/a")
+            assert caught.match(f":{primary.port}: [^;]*refused")
+            assert caught.match(f":{standby.port}: the server is a standby")
+            standby.promote()
+            assert await store.commit([Write("A/a", 1, 0, b"2")]) == [2]
+    assert "= off" not in caplog.text
+
+
+async def test_commit_that_the_standby_has_not_confirmed_is_unknown():
+    cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+    with replicated(fsync="off") as (primary, standby):
+        async with on(primary.url("postgres"), timeout=60) as store, anyio.create_task_group() as tasks:
+            await store.prepare()
+            standby.kill()
+            tasks.start_soon(anyio.to_thread.run_sync, primary.wait_for, cancel, "t")
+            with pytest.raises(CommitUnknown, match="synchronous standby"):
+                await store.commit([Write("A/a", 0, 0, b"1")])

@@ -1,0 +1,211 @@
+"""TLS, authentication and libpq's defaults, against real servers. Where both should agree, psql is the control."""
+
+import struct
+import sys
+from contextlib import suppress
+
+import anyio
+import pytest
+
+from orbit_net._cluster.state.backend import Unusable
+from orbit_net.errors import StorageError
+from support.postgres_server import PASSWORD, postgres
+from support.state_stores import store_of
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once]
+
+RULES = """
+hostssl all client-1 127.0.0.1/32 cert
+hostnossl all tls_only 127.0.0.1/32 reject
+host all tls_only,trusted 127.0.0.1/32 trust
+host all cleartext 127.0.0.1/32 password
+"""
+
+
+@pytest.fixture
+def anyio_backend():
+    """Connections are made in a thread, so one event loop is enough."""
+    return "asyncio"
+
+
+@pytest.fixture(scope="module")
+def server(site):
+    with postgres(site.server, ca=site.authority, rules=RULES, fsync="off") as made:
+        for role in ("client-1", "tls_only", "trusted", "cleartext"):
+            made.sql(f"CREATE ROLE \"{role}\" LOGIN SUPERUSER PASSWORD '{PASSWORD}'")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def files(site, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("libpq")
+    (folder / "ca.crt").write_bytes(site.authority.pem)
+    (folder / "other.crt").write_bytes(site.stranger.pem)
+    (folder / "revoked.crl").write_bytes(site.authority.revoke(site.server))
+    (folder / "valid.crl").write_bytes(site.authority.revoke(site.client))
+    site.client.write(folder, "client")
+    site.client.write(folder, "encrypted", password="phrase")
+    site.stranger.issue("client-1").write(folder, "stranger")
+    (folder / "both.pem").touch(0o600)
+    (folder / "both.pem").write_bytes(site.client.chain + site.client.key_pem())
+    return folder
+
+
+async def connect(text):
+    """Connect, and return the session's user, TLS version, application name and work_mem."""
+    statement = (
+        "SELECT current_user::text, version, current_setting('application_name'), current_setting('work_mem') "
+        "FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+    )
+    async with store_of(state={"postgres": text}) as store:
+        await store.prepare()
+        [row] = await store.backend._pool.run(lambda session: session._run((statement,)))
+        return row
+
+
+def base(server):
+    return f"host=127.0.0.1 port={server.port} dbname=postgres user=orbit password={PASSWORD}"
+
+
+VERIFIED = "sslmode=verify-full sslrootcert={0}/ca.crt"
+
+
+@pytest.mark.parametrize(
+    ("settings", "tls"),
+    [
+        ("", "TLSv1.3"),
+        ("sslmode=disable", None),
+        ("sslmode=allow", None),
+        ("sslmode=allow user=tls_only", "TLSv1.3"),
+        ("sslmode=require sslsni=0 ssl_max_protocol_version=TLSv1.2", "TLSv1.2"),
+        (VERIFIED, "TLSv1.3"),
+        (f"{VERIFIED} host=localhost hostaddr=127.0.0.1 sslcrl={{0}}/valid.crl", "TLSv1.3"),
+        ("sslmode=verify-ca sslrootcert={0}/ca.crt host=other.invalid hostaddr=127.0.0.1", "TLSv1.3"),
+        (f"{VERIFIED} user=client-1 password='' sslcert={{0}}/client.crt sslkey={{0}}/client.key", "TLSv1.3"),
+        ("user=client-1 sslcert={0}/encrypted.crt sslkey={0}/encrypted.key sslpassword=phrase", "TLSv1.3"),
+        ("channel_binding=require", "TLSv1.3"),
+        ("channel_binding=disable keepalives_idle=30 keepalives_count=3 tcp_user_timeout=9000", "TLSv1.3"),
+    ],
+)
+async def test_settings_that_psql_accepts(server, files, settings, tls):
+    text = f"{base(server)} {settings.format(files)}"
+    assert server.sql("SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid()", text) == (tls or "")
+    assert (await connect(text))[1] == tls
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ("sslmode=verify-full sslrootcert={0}/other.crt", "certificate verify failed"),
+        ("sslmode=require sslrootcert={0}/other.crt", "certificate verify failed"),
+        (f"{VERIFIED} host=other.invalid hostaddr=127.0.0.1", "not valid for 'other.invalid'"),
+        (f"{VERIFIED} sslcrl={{0}}/revoked.crl", "certificate revoked"),
+        ("sslmode=require user=client-1", "requires a valid client certificate"),
+        (
+            "sslmode=require user=client-1 sslcert={0}/encrypted.crt sslkey={0}/encrypted.key sslpassword=x",
+            "encrypted.key",
+        ),
+        ("sslmode=disable user=tls_only", "pg_hba.conf rejects"),
+        ("channel_binding=require sslmode=disable", "channel_binding=require.*without TLS"),
+        ("channel_binding=require user=trusted", "channel_binding=require.*method none"),
+        ("channel_binding=require user=cleartext", "channel_binding=require.*method password"),
+        ("dbname=missing", 'database "missing" does not exist'),
+    ],
+)
+async def test_settings_that_psql_rejects(server, files, settings, cause):
+    text = f"{base(server)} {settings.format(files)}"
+    with pytest.raises(AssertionError, match="connection to server"):
+        server.sql("SELECT 1", text)
+    with pytest.raises(Unusable, match=cause):
+        await connect(text)
+
+
+async def test_client_certificate_must_be_from_the_servers_ca_and_may_contain_its_key(server, files):
+    text = f"{base(server)} user=client-1 sslcert={files}"
+    assert (await connect(f"{text}/both.pem"))[0] == "client-1"
+    with pytest.raises(Unusable, match="requires a valid client certificate"):
+        await connect(f"{text}/both.pem sslcertmode=disable")
+    with pytest.raises(StorageError, match=r"connection to .* failed"):
+        await connect(f"{text}/stranger.crt sslkey={files}/stranger.key")
+
+
+@pytest.mark.parametrize(
+    ("user", "good", "bad"),
+    [("orbit", "scram-sha-256", "md5,none"), ("cleartext", "!md5", "!password"), ("trusted", "none", "!none")],
+)
+async def test_require_auth(server, user, good, bad):
+    assert (await connect(f"{base(server)} user={user} require_auth={good}"))[0] == user
+    with pytest.raises(Unusable, match=f"require_auth is {bad}"):
+        await connect(f"{base(server)} user={user} require_auth={bad}")
+
+
+async def test_requirepeer(server):
+    if sys.platform != "linux":
+        pytest.skip("not applicable: requirepeer is supported only on Linux")
+    text = f"{base(server)} host={server.folder} requirepeer="
+    assert (await connect(text + server.folder.owner()))[0] == "orbit"
+    with pytest.raises(Unusable, match="requirepeer is someone"):
+        await connect(f"{text}someone")
+
+
+async def test_variables_and_files_in_the_home_directory(server, site, tmp_path, monkeypatch):
+    variables = {"HOME": tmp_path, "PGHOST": "127.0.0.1", "PGPORT": server.port, "PGUSER": "orbit", "PGAPPNAME": "bank"}
+    for name, value in (variables | {"PGOPTIONS": "-c work_mem=7MB", "PGSSLMODE": "verify-full"}).items():
+        monkeypatch.setenv(name, str(value))
+    with pytest.raises(Unusable, match="certificate verify failed"):
+        await connect(server.url("postgres"))
+    (folder := tmp_path / ".postgresql").mkdir()
+    (folder / "root.crt").write_bytes(site.authority.pem)
+    with pytest.raises(Unusable, match=r"requires a password.*\.pgpass"):
+        await connect("dbname=postgres")
+    (tmp_path / ".pgpass").touch(0o600)
+    (tmp_path / ".pgpass").write_text(f"*:{server.port}:*:orbit:" + PASSWORD.replace(":", "\\:"), "utf-8")
+    assert await connect("dbname=postgres") == ["orbit", "TLSv1.3", "bank", "7MB"]
+    site.client.write(folder, "postgresql")
+    assert (await connect("dbname=postgres user=client-1"))[0] == "client-1"
+
+
+async def test_server_without_tls_is_used_only_if_tls_is_optional(postgres_server, pgbouncer_port, monkeypatch):
+    url = postgres_server.url("postgres", port=pgbouncer_port)
+    assert (await connect(url))[0] == "orbit"
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    with pytest.raises(Unusable, match="does not support TLS, which sslmode=verify-full requires"):
+        await connect(url)
+
+
+async def test_minimum_tls_version(server):
+    with pytest.raises(StorageError, match=r"(?i)protocol"):
+        await connect(f"{base(server)} ssl_min_protocol_version=TLSv1.3 ssl_max_protocol_version=TLSv1.2")
+
+
+def request(code, body=b""):
+    return b"R" + struct.pack("!ii", len(body) + 8, code) + body
+
+
+@pytest.mark.parametrize(
+    ("response", "settings", "error", "cause"),
+    [
+        (request(3), "sslmode=disable require_auth=scram-sha-256", Unusable, "method is password"),
+        (request(10, b"SCRAM-SHA-256\0\0") + request(0) + b"Z\0\0\0\5I", "sslmode=disable", Unusable, "complete SCRAM"),
+        (request(7), "sslmode=disable", Unusable, "not supported"),
+        (b"", "sslmode=require", StorageError, "closed by the server"),  # as a proxy does while its server is down
+    ],
+)
+async def test_unexpected_response_is_rejected_without_sending_the_password(response, settings, error, cause):
+    async def serve():
+        async with await listener.accept() as client:
+            received.append(await client.receive())
+            await client.send(response)
+            await client.send_eof()
+            with suppress(anyio.BrokenResourceError):
+                received.extend([data async for data in client])
+
+    received = []
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as both, anyio.create_task_group() as tasks:
+        [listener] = both.listeners
+        tasks.start_soon(serve)
+        port = listener.extra(anyio.abc.SocketAttribute.local_port)
+        with pytest.raises(StorageError, match=cause) as caught:
+            await connect(f"host=127.0.0.1 port={port} user=orbit password=s3cret {settings}")
+    assert type(caught.value) is error
+    assert b"s3cret" not in b"".join(received)
