@@ -135,7 +135,7 @@ chaos: .venv-full/installed ## cut, pause, kill and damage clusters of real proc
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
 
 wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
-	$(BIN)/python scripts/chaos $(addprefix wallets-,sqlite keyspace etcd postgres) --seed $(SEED)
+	$(BIN)/python scripts/chaos $(addprefix wallets-,sqlite keyspace etcd postgres failover) --seed $(SEED)
 
 invocations: .venv-full/installed ## send 100,000 invocations over a link that is cut repeatedly
 	TEST_ORBIT_NET_INVOCATIONS=100000 $(BIN)/pytest -n 2 tests/cluster/actors/test_link.py -k random_cuts

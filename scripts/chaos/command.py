@@ -46,6 +46,7 @@ SCENARIOS: dict[str, tuple[Scenario, Sequence[Need]]] = {
     "wallets-keyspace": (wallets.on_keyspace, ()),
     "wallets-etcd": (wallets.on_etcd, (no_etcd,)),
     "wallets-postgres": (wallets.on_postgres, (missing_postgres,)),
+    "wallets-failover": (wallets.on_postgres_failover, (missing_postgres,)),
 }
 
 

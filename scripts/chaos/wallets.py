@@ -7,7 +7,7 @@ import random
 import shutil
 import sqlite3
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from decimal import Decimal
 from typing import Any, Final
@@ -22,7 +22,7 @@ from chaos.wallet_ledger import Operation, discrepancies, pending_reminders
 from orbit_net.actors import ClusterClient, connect
 from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, TransactionAborted
 from support.etcd_server import etcd
-from support.postgres_server import postgres
+from support.postgres_server import postgres, replicated
 
 WALLETS: Final = 1_000
 _HOT: Final = 8
@@ -44,7 +44,8 @@ _UNCHANGED: Final = (InvocationFailed, TransactionAborted, Overloaded, SaveFaile
 class Callers:
     """Calls wallets with idempotency keys, and keeps the ledger."""
 
-    def __init__(self, client: ClusterClient, numbers: random.Random) -> None:
+    def __init__(self, client: ClusterClient, numbers: random.Random, wallets: int) -> None:
+        self.wallets = wallets
         self.operations: list[Operation] = []
         self.acknowledged = self.retries = 0
         self.wrong: list[str] = []
@@ -60,7 +61,7 @@ class Callers:
         """Perform random operations until :attr:`stopping`. A fifth are not retried, to check what errors report."""
         draw = self._random
         while not self.stopping:
-            wallet, to = draw.sample(range(draw.choice([_HOT, WALLETS, WALLETS])), 2)
+            wallet, to = draw.sample(range(draw.choice([_HOT, self.wallets, self.wallets])), 2)
             method = draw.choice(["deposit", "pay", "pay", "schedule"])
             amount = Decimal(draw.randrange(1, 2_000 if method == "deposit" else 12_000)) / 100
             operation = self._record(method, wallet, amount, to, draw.uniform(0, _MAX_DELAY))
@@ -208,16 +209,19 @@ async def _lock(database: sqlite3.Connection) -> bool:
     return True
 
 
-async def _run(trial: Trial, nodes: Deployment) -> Outcome:
+async def _run(
+    trial: Trial, nodes: Deployment, only: Sequence[Callable[[], Awaitable[None]]] = (), wallets: int = WALLETS
+) -> Outcome:
+    """Run the load under the usual faults, or ``only`` these, and compare the wallets with the ledger."""
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # the client warns of each lost node
     draw = trial.random
-    faults = [nodes.kill_node, nodes.pause_node, nodes.store_outage]
+    faults = list(only or [nodes.kill_node, nodes.pause_node, nodes.store_outage])
     draw.shuffle(faults)
     with nodes:
         await nodes.launch(nodes.names)
         async with connect([nodes.address(name) for name in nodes.names]) as client:
-            callers = Callers(client, draw)
-            await _for_each(callers.open_wallet, range(WALLETS))
+            callers = Callers(client, draw, wallets)
+            await _for_each(callers.open_wallet, range(wallets))
             async with anyio.create_task_group() as tasks:
                 for _ in range(_CALLERS):
                     tasks.start_soon(callers.run)
@@ -247,7 +251,7 @@ async def _read_at_rest(callers: Callers) -> dict[int, Purse]:
     while waiting and anyio.current_time() < deadline:
         waiting = {wallet for wallet, purse in (await callers.read(waiting)).items() if pending_reminders(purse)}
         await anyio.sleep(0.2)
-    return await callers.read(range(WALLETS))
+    return await callers.read(range(callers.wallets))
 
 
 async def on_sqlite(trial: Trial) -> Outcome:
@@ -273,3 +277,17 @@ async def on_postgres(trial: Trial) -> Outcome:
     with postgres() as server:
         settings = f'[state]\npostgres = "{server.url("postgres")}"'
         return await _run(trial, Deployment(trial, "abc", "raft", server, settings))
+
+
+async def on_postgres_failover(trial: Trial) -> Outcome:
+    """Three nodes whose PostgreSQL primary is killed, after which its synchronous standby is promoted."""
+    with replicated() as (primary, standby):
+
+        async def fail_over() -> None:
+            await anyio.to_thread.run_sync(primary.kill)
+            await anyio.to_thread.run_sync(standby.promote)
+
+        url = standby.url("postgres", host=f"127.0.0.1:{primary.port},127.0.0.1")
+        return await _run(
+            trial, Deployment(trial, "abc", "raft", standby, f'[state]\npostgres = "{url}"'), [fail_over], wallets=100
+        )

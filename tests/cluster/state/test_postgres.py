@@ -1,8 +1,11 @@
 """The PostgreSQL store against real servers: broken connections, locks, encodings, a pooler and failover."""
 
 import socket
+import subprocess
+import sys
 import traceback
 from contextlib import closing
+from pathlib import Path
 
 import anyio
 import pytest
@@ -10,7 +13,7 @@ import pytest
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record, Write
 from orbit_net.errors import StorageError
-from support.postgres_server import PASSWORD, replicated
+from support.postgres_server import PASSWORD, missing_postgres, replicated
 from support.state_stores import new_namespace, outcomes, relay, store_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once]
@@ -306,3 +309,12 @@ async def test_commit_that_the_standby_has_not_confirmed_is_unknown():
             tasks.start_soon(anyio.to_thread.run_sync, primary.wait_for, cancel, "t")
             with pytest.raises(CommitUnknown, match="synchronous standby"):
                 await store.commit([Write("A/a", 0, 0, b"1")])
+
+
+def test_failover_under_the_wallet_load_applies_each_acknowledged_operation_once():
+    if missing := missing_postgres():
+        pytest.skip(f"no {missing}")
+    command = [sys.executable, Path(__file__).parents[3] / "scripts" / "chaos", "wallets-failover", "--loop", "asyncio"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert " acknowledged, " in done.stdout
