@@ -84,7 +84,7 @@ def test_every_planted_bug_is_seen(monkeypatch, name):
 
 @pytest.mark.slow
 def test_durable_actors_apply_each_acknowledged_operation_once():
-    counts = simulate(1, 15, durable=True).count()
+    counts = simulate(3, 15, durable=True).count()
     assert counts["answered"] > 50
     assert min(counts["transactions"], counts["reminders"]) > 5
 
