@@ -1,4 +1,4 @@
-"""Each procedure of docs/operations/runbook.md, run by the commands on the page against real processes under load."""
+"""Each procedure of the runbook and of two-phase commit, run by the pages' commands against processes under load."""
 
 import json
 import re
@@ -21,10 +21,11 @@ from support.patience import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "runbook.md").read_text("utf-8")
+PAGES = Path(__file__).parents[2] / "docs" / "operations"
 SECTIONS = {
     section.partition("\n")[0]: re.findall(r"^ *orbit-net (.+)$", section, re.MULTILINE)
-    for section in PAGE.split("\n## ")[1:]
+    for page in ("runbook.md", "two-phase-commit.md")
+    for section in (PAGES / page).read_text("utf-8").split("\n## ")[1:]
 }
 
 
@@ -99,6 +100,8 @@ async def test_adding_replacing_removing_and_restoring_nodes(tmp_path):
         cluster, ledger = operator.cluster, operator.ledger
         async with operator.section("Where state is stored"):
             assert "shard b, node b, log " in await operator.next()
+
+        async with operator.section("Check the cluster"):
             await operator.next()
 
         async with operator.section("Upgrade"):  # tests/compat does this with the code of a release
@@ -117,6 +120,7 @@ async def test_adding_replacing_removing_and_restoring_nodes(tmp_path):
         async with operator.section("Remove a node"):
             await operator.next()
             await cluster.stop("b")
+        async with operator.section("Before deleting a data folder"):
             assert " b  " not in await operator.next()
             cluster.wipe("bc")
         assert "shard c, node d" in await operator.run("members homes")

@@ -39,7 +39,7 @@ _DECISIONS_LOST: Final = (
 )
 _VOTES_LOST: Final = (
     "Only this directory has the states of its actors, and an older copy lacks what was committed since. Move the "
-    "directory away: a node then rejects its accounts until 'orbit-net members accept-loss' or a restore of the cluster"
+    "directory away: a node then rejects its shards until 'orbit-net members accept-loss' or a restore of the cluster"
 )
 
 

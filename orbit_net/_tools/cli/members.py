@@ -167,9 +167,10 @@ def homes(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = 
 
 @app.command("accept-loss")
 def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionOptions, json: Json = False) -> None:
-    """Make the node at TARGET, which has lost its transaction log, serve its accounts again.
+    """Make the node at TARGET, which has lost its transaction log, serve its shards again.
 
-    They start from their initial state, or from their state in --backup. This cannot be undone.
+    Their participants of two-phase commit start from their initial state, or from their state in --backup. This cannot
+    be undone. Durable actors are not affected.
 
     Example::
 
@@ -182,7 +183,7 @@ def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionO
         return found.view.node.key, await accept_loss_on(target, found, found.view.node, saved, connection)
 
     node, states = anyio.run(run)
-    text = printable(f"{node} serves its accounts again, with {states} states from a backup")
+    text = printable(f"{node} serves its shards again, with {states} states from a backup")
     print(json_format.dumps({"node": node, "states": states}) if json else text)
 
 
