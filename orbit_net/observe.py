@@ -17,6 +17,7 @@ if TYPE_CHECKING:
         InvocationStarted,
         ReminderFired,
         SaveEnded,
+        StoreChecked,
     )
     from orbit_net._base.observe.calls import (
         AttemptEnded,
@@ -83,6 +84,7 @@ else:
                 "InvocationStarted",
                 "ReminderFired",
                 "SaveEnded",
+                "StoreChecked",
             ],
             "orbit_net._base.observe.calls": [
                 "AttemptEnded",
@@ -188,6 +190,7 @@ __all__ = [
     "ServerLoad",
     "SnapshotInstalled",
     "SnapshotTaken",
+    "StoreChecked",
     "SubchannelChanged",
     "TransactionPhase",
     "WeightsUpdated",

@@ -100,6 +100,22 @@ groups:
         annotations:
           summary: "{{ $labels.orbit_node }} of {{ $labels.job }} waits for the decision of a transaction since {{ $value | humanizeDuration }}"
           description: Its actors are locked until the coordinator answers. Bring that node back, with its log.
+      - alert: OrbitStateStoreFailing
+        expr: max by (job, orbit_node, orbit_cause) (orbit_state_store_failing) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} cannot use its state store: {{ $labels.orbit_cause }}"
+          description: Calls of durable actors fail. 'orbit-net status' shows the store's error, or both identities of a wrong store.
+      - alert: OrbitStateStoreRolledBack
+        expr: sum by (job, orbit_node) (increase(orbit_state_store_rollbacks_total[1h])) > 0
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The state store of {{ $labels.job }} has lost saves that it acknowledged to {{ $labels.orbit_node }}"
+          description: It was restored, or failed over to a replica that was behind. Actors continue from the older state; reconcile what was lost.
       - alert: OrbitInvocationsFail
         expr: sum by (job, orbit_actor) (rate(orbit_invocation_duration_seconds_count{orbit_side="client", orbit_outcome!~"value|InvocationFailed"}[5m])) / sum by (job, orbit_actor) (rate(orbit_invocation_duration_seconds_count{orbit_side="client"}[5m])) > 0.05
         for: 5m

@@ -15,6 +15,7 @@ from orbit_net.observe import (
     OwnerChanged,
     ReminderFired,
     SaveEnded,
+    StoreChecked,
 )
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
@@ -45,6 +46,13 @@ _REMINDERS: Final = histogram(
     *("orbit.reminder.delay", "s", ("orbit.actor", "orbit.method", "orbit.outcome")),
     "Time from when a reminder was due until it fired",
 )
+_STORE: Final = gauge(
+    *("orbit.state.store.failing", "{store}", ("orbit.node", "orbit.cause")),
+    "1 while a node cannot use its state store, by cause: unavailable, unwritable or wrong_store",
+)
+_ROLLBACKS: Final = counter(
+    "orbit.state.store.rollbacks", "{rollback}", ("orbit.node",), "Times that the state store lost acknowledged saves"
+)
 
 INSTRUMENTS: Final = (
     _ACTIVE,
@@ -57,10 +65,12 @@ INSTRUMENTS: Final = (
     _NODE,
     _SAVES,
     _REMINDERS,
+    _STORE,
+    _ROLLBACKS,
 )
 KINDS: Final = (
     *(ActorActivated, ActorDeactivated, InvocationEnded, InvocationRefused, InvocationRerouted, InvocationRetried),
-    *(NodeChanged, OwnerChanged, ReminderFired, SaveEnded),
+    *(NodeChanged, OwnerChanged, ReminderFired, SaveEnded, StoreChecked),
 )
 
 
@@ -87,5 +97,9 @@ def count_actor(event: Occurrence, tallies: Tallies) -> None:
             tallies.add(_REROUTES, event.reference.addressable_type)
         case OwnerChanged():
             tallies.add(_MOVES, event.reference.addressable_type)
+        case StoreChecked():
+            for cause in ("unavailable", "unwritable", "wrong_store"):
+                tallies.set(_STORE, event.node, cause, number=event.outcome == cause)
+            tallies.add(_ROLLBACKS, event.node, number=event.rolled_back)
         case NodeChanged():
             tallies.set(_NODE, event.node, number=event.status == "ACTIVE")

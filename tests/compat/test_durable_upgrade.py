@@ -11,6 +11,7 @@ import pytest
 from administration.cluster import Cluster
 
 import orbit_net
+from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
 from support.patience import HANG
@@ -134,4 +135,6 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path):
             assert all([await ledger.account(payer).unsubscribe() for payer in PAYERS])
             await ledger.repeat_keyed_calls()
             await ledger.verify()
+    assert len({recorded_identity(path.parent).id for path in tmp_path.rglob("store.json")}) == 1
+    assert [cluster.log(name).count("has adopted the key space") for name in "abc"] == [1, 1, 1]
     assert [name for name in "abc" if "no node hosts" in cluster.log(name) or "Traceback" in cluster.log(name)] == []

@@ -20,6 +20,7 @@ from orbit_net.client import (
 )
 from orbit_net.errors import OrbitError
 from orbit_net.load import LoadMetrics, OrcaService
+from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork
@@ -154,6 +155,13 @@ async def _durable_actors():
             await anyio.sleep(_PAUSE)
 
 
+async def _state_store():
+    settings = {"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}
+    async with OrbitNode(NodeConfig.load(environment={}, node=settings, directory={"kind": "raft"})) as node:
+        node.register(Alarm)
+        await anyio.sleep_forever()
+
+
 async def _nodes():
     """A node is late, and goes again."""
     while True:
@@ -199,6 +207,7 @@ async def go_on():
             _balancing,
             _actors,
             _durable_actors,
+            _state_store,
             _nodes,
             _transactions,
             _raft,

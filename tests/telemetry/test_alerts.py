@@ -21,6 +21,8 @@ NAMES = [
 
 SERVER = 'job="shop", instance="a", grpc_method="shop.Shop/Buy"'
 CLIENT = 'job="shop", instance="a", grpc_method="shop.Shop/Buy", grpc_target="dns:///shop:1"'
+STORE_FAILING = 'orbit_state_store_failing{job="shop", instance="a", orbit_node="a", orbit_cause="unavailable"}'
+STORE_ROLLBACKS = 'orbit_state_store_rollbacks_total{job="shop", instance="a", orbit_node="a"}'
 
 
 def calls(*, fine=600, failing=0, slow=0):
@@ -84,6 +86,10 @@ CASES = {
     "a slow state machine": ({raft("apply_lag", "a"): "2000x40"}, {"OrbitRaftApplyLag"}),
     "a doubt": ({doubts(): "1x40", doubts("_since_seconds"): "60x40"}, {"OrbitTransactionsInDoubt"}),
     "no doubt": ({doubts(): "0x40", doubts("_since_seconds"): "0x40"}, set()),
+    "a working state store": ({STORE_FAILING: "0x40", STORE_ROLLBACKS: "0x40"}, set()),
+    "a state store that is down": ({STORE_FAILING: "1x40"}, {"OrbitStateStoreFailing"}),
+    "a brief outage of the state store": ({STORE_FAILING: "0x29 1 0x9"}, set()),
+    "a rollback of the state store": ({STORE_ROLLBACKS: "0x20 1x20"}, {"OrbitStateStoreRolledBack"}),
     "actors that fail": ({invocations("value"): 60, invocations("InvocationFailed"): 60}, set()),
     "actors that are away": ({invocations("value"): 60, invocations("ConnectionLost"): 60}, {"OrbitInvocationsFail"}),
 }

@@ -134,6 +134,21 @@ class SaveEnded(Occurrence):
 
 @set_module("orbit_net.observe")
 @event
+class StoreChecked(Occurrence):
+    """A node with durable actors checked its state store, as it does every second.
+
+    ``outcome`` is ``ok``, ``unavailable``, ``unwritable`` or ``wrong_store``. ``rolled_back`` is whether this check
+    found that the store has lost acknowledged saves.
+    """
+
+    topics: ClassVar = ("actors",)
+    node: str
+    outcome: str
+    rolled_back: bool
+
+
+@set_module("orbit_net.observe")
+@event
 class ReminderFired(Occurrence):
     """The turn of a reminder finished. It started ``late`` seconds after the reminder was due.
 

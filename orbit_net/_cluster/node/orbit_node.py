@@ -27,6 +27,7 @@ from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
 from orbit_net._cluster.node.removal import watch_membership
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.node.state import StoreKind, state_keys
+from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
 from orbit_net._rpc.server.server import handlers_by_path
@@ -107,6 +108,7 @@ class OrbitNode(Openable):
         self._page = _new_page(config.telemetry.metrics, self.metrics)
         self._tasks = TaskOwner("a node")
         self._has_durable = False
+        self._store_host = StoreHost(parts, self._readiness)
         if parts.keyspace is not None:
             parts.keyspace._guard.restrict(state_keys(config).root, self._may_access_state)  # noqa: SLF001 - not public
         self._failure: OrbitError | None = None
@@ -184,7 +186,7 @@ class OrbitNode(Openable):
                 self._parts.store.check(actor_class)
                 self._has_durable = True
         self.actors.register(actor_class, name=name, factory=factory)
-        self.directory.host(self.actors.actors.addressable_types)
+        self._store_host.offer_types()
         if self._tasks.opened:
             self._tasks.start_soon(self.directory.publish_types)
 
@@ -249,6 +251,8 @@ class OrbitNode(Openable):
         self._tasks.start_soon(self._readiness.run)
         for task in (self._parts.homes.run, self._parts.homes.channels.watch, self._homes_service.resume_moves):
             self._tasks.start_soon(task)
+        if self._parts.store.guard is not None:
+            self._tasks.start_soon(self._parts.store.guard.run, self._store_host)
         self._tasks.start_soon(self._join, info)
         self._tasks.start_soon(self._parts.unhosted.run)
         if self.raft is not None:
@@ -256,14 +260,15 @@ class OrbitNode(Openable):
             self._tasks.start_soon(watch_membership, self._parts, self.raft, self._readiness)
 
     async def _open_store(self) -> None:
-        """Open the state store. One that is down may come up later, so only one that is unusable fails the start."""
+        """Open the state store. One that is down may come up later, so only a wrong or unusable one is an error."""
         store = self._parts.store
-        if store.database is None:
+        if store.database is None or store.guard is None:
             return
         await store.database.open()
+        await store.guard.open()
         if store.kind is StoreKind.POSTGRES or (store.kind is StoreKind.SQLITE and self._has_durable):
             try:
-                await store.database.prepare()
+                await (store.guard.check_at_start() if self._has_durable else store.database.prepare())
             except Unusable:
                 raise
             except StorageError as error:
@@ -272,7 +277,10 @@ class OrbitNode(Openable):
     async def _join(self, info: NodeInfo) -> None:
         with anyio.CancelScope() as self._joining:
             await self.directory.join(info)
+            self._store_host.set_joined()
             await self._parts.homes.wait_checked()
+            if self._has_durable and self._parts.store.guard is not None:
+                await self._parts.store.guard.wait_checked()
         if self.stage is Stage.STARTING:
             self._readiness.enter(Stage.SERVING)
             await self.actors.announce()
@@ -310,7 +318,10 @@ class OrbitNode(Openable):
                 _log.info("%s has stopped", self.node_id, extra={"node": str(self.node_id)})
 
     async def wait_ready(self) -> None:
-        """Wait until the node has joined the actor directory and, if Raft is enabled, a leader is known."""
+        """Wait until the node has joined the actor directory and, if Raft is enabled, a leader is known.
+
+        This does not wait for a state store that is down or rejected, although the health service ``readiness`` does.
+        """
         self._check()
         await self._readiness.wait_ready()
 

@@ -9,10 +9,11 @@ import anyio
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.settings import secured
+from orbit_net._cluster.node.store_rules import StoreClaim
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
-from orbit_net.proto.orbit.node import GetReportRequest
+from orbit_net.proto.orbit.node import GetReportRequest, StoreReport
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
@@ -46,6 +47,18 @@ async def leader_members(parts: NodeParts) -> set[str] | None:
     reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
     leaders = [report.raft for report in reports.values() if report.raft is not None and report.raft.role == "leader"]
     return {member.node_id for member in max(leaders, key=lambda raft: raft.term).members} if leaders else None
+
+
+async def peer_stores(parts: NodeParts) -> dict[str, StoreClaim | None]:
+    """Return the state store of each peer that responds, by name; None if it uses none, or is of version 0.2.0."""
+    reports = await _from_peers(parts, lambda channel: OperatorServiceStub(channel).get_report(GetReportRequest()))
+    claims: dict[str, StoreClaim | None] = {}
+    for node, report in reports.items():
+        if (report.node_id, report.namespace) == (node.key, node.namespace):  # its address may have been reused
+            store = report.store or StoreReport()
+            claim = StoreClaim(store.identity, store.name, store.recorded, store.serving)
+            claims[node.key] = claim if claim.id else None
+    return claims
 
 
 async def _from_peers(parts: NodeParts, call: Callable[[Channel], Awaitable[Result]]) -> dict[NodeId, Result]:

@@ -66,7 +66,8 @@ class Readiness:
 
     A node without a Raft leader or a directory entry is alive but not ready, and recovers by itself. A node whose log
     has failed is not alive. A normal election does not affect readiness: it affects all nodes together, so
-    health-checking clients would have no backend left.
+    health-checking clients would have no backend left. For the same reason, neither does a brief outage of the state
+    store.
     """
 
     def __init__(
@@ -113,6 +114,12 @@ class Readiness:
 
     def reasons(self) -> list[str]:
         """Return the reasons why the node is not ready."""
+        guard, found = self._parts.store.guard, self._own_reasons()
+        if guard is not None and (reason := guard.health.not_ready) is not None:
+            found.append(reason)
+        return found
+
+    def _own_reasons(self) -> list[str]:
         if self.stage in (Stage.LEAVING, Stage.GONE):
             return ["the node is shutting down"]
         raft, failure = self._parts.raft, self.failure()
@@ -144,8 +151,8 @@ class Readiness:
                 await self._leader_changed.wait()
 
     async def wait_ready(self) -> None:
-        """Wait until the node is ready."""
-        while self.reasons():
+        """Wait until the node is ready, whatever the health of its state store."""
+        while self._own_reasons():
             await self._changed.wait()
 
     async def wait_stage(self, *stages: Stage) -> None:

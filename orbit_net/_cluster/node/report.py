@@ -20,6 +20,7 @@ from orbit_net.proto.orbit.node import (
     NodePhase,
     RaftMemberReport,
     RaftReport,
+    StoreReport,
     TransactionReport,
 )
 from orbit_net.raft import Role
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.histogram import Histogram
     from orbit_net._cluster.node.link_states import LinkStates
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.store_guard import StoreGuard
     from orbit_net.raft import RaftConsensus
     from orbit_net.telemetry.registry import Readings
 
@@ -49,6 +51,7 @@ _ROLES: Final = {"pre-candidate": "candidate"}
 def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, uptime: float) -> GetReportResponse:
     """Return the node's current status report."""
     counted = {instrument.name: readings for instrument, readings in parts.metrics.families()}
+    guard = parts.store.guard
     return GetReportResponse(
         node_id=parts.node_id.key,
         namespace=parts.node_id.namespace,
@@ -57,14 +60,26 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
         uptime=uptime,
         phase=_PHASES[readiness.stage],
         not_ready=readiness.reasons(),
-        degraded=parts.homes.degraded(),
-        warnings=parts.unhosted.warnings(),
+        degraded=parts.homes.degraded() + ([] if guard is None else guard.health.degraded()),
+        warnings=parts.unhosted.warnings() + ([] if guard is None else guard.health.warnings()),
+        store=None if guard is None or not guard.is_active else _store(guard),
         raft=None if parts.raft is None else _raft(parts.raft),
         members=_members(parts),
         links=_links(counted["grpc.client.call.duration"], links),
         methods=_methods(counted["grpc.server.call.duration"]),
         actors=_actors(parts, counted["orbit.invocation.duration"]),
         transactions=_transactions(parts, counted["orbit.transaction.phase"]),
+    )
+
+
+def _store(guard: StoreGuard) -> StoreReport:
+    claim = guard.claim
+    return StoreReport(
+        name=claim.store,
+        identity=claim.id,
+        recorded=claim.is_recorded,
+        serving=claim.is_serving,
+        health=guard.health.condition,
     )
 
 

@@ -13,6 +13,8 @@ from orbit_net._base.extras import install_command
 from orbit_net._cluster.directory.etcd.client import EtcdClient
 from orbit_net._cluster.node.directories import etcd_arguments
 from orbit_net._cluster.node.sections import MEMORY
+from orbit_net._cluster.node.store_guard import StoreGuard
+from orbit_net._cluster.node.store_record import has_recorded_identity
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.memory import MemoryStore
@@ -115,7 +117,10 @@ class NodeStore:
         self._listening = Signal()
         is_durable = self.kind not in (StoreKind.MEMORY, StoreKind.NONE)
         self.database = new_store(config, self._wait_address) if is_durable else None
-        self.store = MemoryStore() if self.kind is StoreKind.MEMORY else self.database
+        file = Path(config.folder or "", _FILE) if self.kind is StoreKind.SQLITE else None
+        self.guard = None if self.database is None else StoreGuard(config, self.database, file)
+        self.store = MemoryStore() if self.kind is StoreKind.MEMORY else self.guard
+        """The store as actors use it."""
 
     def check(self, actor_class: type) -> None:
         """Raise :class:`ConfigurationError` unless this node can host a durable actor class."""
@@ -124,7 +129,9 @@ class NodeStore:
             raise ConfigurationError(
                 f"the durable actor {name} needs a state store, and {_missing_store(self._config)}"
             )
-        if self.kind is not StoreKind.SQLITE and (file := sqlite_file(self._config)) is not None:
+        # Version 0.2.0 recorded no identity, so its file is the only evidence of the earlier store.
+        file = sqlite_file(self._config)
+        if self.kind is not StoreKind.SQLITE and file is not None and not has_recorded_identity(file.parent):
             raise ConfigurationError(
                 f"{file} holds the state of actors, but the configuration now selects another store, where {name} "
                 "would start without it: run 'orbit-net state copy', and then move the file away"

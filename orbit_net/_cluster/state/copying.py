@@ -1,24 +1,33 @@
-"""Copies records into a state store, without ever overwriting one."""
+"""Copies records into a state store, without ever overwriting an actor's."""
 
 from __future__ import annotations
 
 from contextlib import aclosing
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.state.backend import PAGE
-from orbit_net._cluster.state.store import Conflict, Fenced, Write
+from orbit_net._cluster.state.identity import IDENTITY, Identity, read_identity, renewed, update_identity
+from orbit_net._cluster.state.store import Conflict, Fenced, Write, is_actor
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit_net._cluster.state.batching import BatchedStore
     from orbit_net._cluster.state.store import Record
 
+_AFTER_OWN: Final = "#\x7f"
+"""Sorts after the IDs of the runtime's own records, and before those of all actors."""
+
 
 def _is_copy(record: Record, other: Record | None) -> bool:
     return other is not None and (record.data, record.due) == (other.data, other.due)
+
+
+async def _has_actors(store: BatchedStore) -> bool:
+    return bool(await store.scan(after=_AFTER_OWN, limit=1))
 
 
 async def first_difference(store: BatchedStore, load: Callable[[str], Awaitable[Record | None]]) -> str | None:
@@ -26,7 +35,7 @@ async def first_difference(store: BatchedStore, load: Callable[[str], Awaitable[
     different: list[str] = []
 
     async def compare(record: Record) -> None:
-        if not _is_copy(record, await load(record.actor)):
+        if is_actor(record.actor) and not _is_copy(record, await load(record.actor)):
             different.append(record.actor)
 
     async with aclosing(store.snapshot()) as pages:
@@ -46,32 +55,69 @@ async def check_target(target: BatchedStore, load: Callable[[str], Awaitable[Rec
         )
 
 
-async def insert(target: BatchedStore, records: Sequence[Record]) -> None:
+async def _start_filling(target: BatchedStore) -> None:
+    """Make nodes reject an empty store until it is filled. One that has actors is marked already, or is complete."""
+    if not await _has_actors(target):
+        await update_identity(target, lambda old: replace(renewed(old), incomplete=True))
+
+
+async def _finish_filling(target: BatchedStore, replaces: Mapping[str, int | None]) -> Identity:
+    return await update_identity(target, lambda old: replace(old or Identity(), incomplete=False).replacing(replaces))
+
+
+async def _insert(target: BatchedStore, records: Sequence[Record]) -> None:
     """Write the records that are missing. Their fencing tokens restart at 0: the new cluster issues its own."""
 
     async def insert_one(record: Record) -> None:
+        if record.actor == IDENTITY:
+            return
         try:
             await target.commit([Write(record.actor, 0, 0, record.data, record.due)])
         except (Conflict, Fenced):
-            if not _is_copy(record, await target.load(record.actor)):
+            found = await target.load(record.actor)
+            if _is_copy(record, found):
+                return
+            if found is None or is_actor(record.actor):
                 raise StorageError(f"{record.actor} was changed in {target.backend.name}: stop its nodes") from None
+            await target.commit([Write(record.actor, found.version, found.fence, record.data, record.due, found.due)])
 
     for start in range(0, len(records), PAGE):
         await gather(insert_one, zip(records[start : start + PAGE]))
 
 
+async def fill(target: BatchedStore, records: Sequence[Record]) -> Identity:
+    """Write the records of a backup into a store that has passed :func:`check_target`, and return its identity."""
+    await _start_filling(target)
+    await _insert(target, records)
+    return await _finish_filling(target, {})
+
+
 async def copy(source: BatchedStore, target: BatchedStore) -> int:
-    """Copy and verify all records, and return their number. An interrupted copy can be repeated."""
-    if not await source.scan(limit=1):
-        raise StorageError(f"there is nothing to copy: {source.backend.name} holds no actors of this namespace")
+    """Copy and verify all records, and return the number of actors. An interrupted copy can be repeated.
+
+    Afterwards the nodes that used ``source`` accept ``target``.
+    """
+    name = source.backend.name
+    if not await _has_actors(source):
+        raise StorageError(f"there is nothing to copy: {name} holds no actors of this namespace")
+    original, present = await read_identity(source), await read_identity(target)
+    if original is not None and original.incomplete:
+        raise StorageError(f"cannot copy from {name}: it holds an unfinished copy or restore")
+    if original is not None and present is not None and original.id == present.id:
+        raise StorageError(
+            f"both configurations select the same store, {name} with the identity {original.id}. "
+            "Note that ORBIT_NET_* variables apply to both"
+        )
     await check_target(target, source.load)
+    await _start_filling(target)
     count = 0
     async with aclosing(source.snapshot()) as pages:
         async for page in pages:
-            await insert(target, page)
-            count += len(page)
+            await _insert(target, page)
+            count += sum(is_actor(record.actor) for record in page)
     if (actor := await first_difference(source, target.load)) is not None:
         raise StorageError(
             f"{actor} was changed during the copy: stop the application, empty {target.backend.name}, and copy again"
         )
+    await _finish_filling(target, {} if original is None else {**original.replaces, original.id: original.generation})
     return count

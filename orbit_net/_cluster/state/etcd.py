@@ -48,8 +48,8 @@ if TYPE_CHECKING:
     from orbit_net.proto.etcdserverpb import RangeResponse, TxnResponse
     from orbit_net.proto.mvccpb import KeyValue
 
-ANY_RECORD: Final = re.compile(rb"/[^/:]+:state/actors/")
-"""Part of the key of a record, with any prefix and namespace."""
+ANY_RECORD: Final = re.compile(rb"/[^/:]+:state/actors/(?!#)")
+"""Part of the key of an actor's record, with any prefix and namespace."""
 _FENCE: Final = b'{"fence":"%019d"'
 _VALUE: Final = re.compile(rb'\{"fence":"(\d{19})","due":(null|\d{1,19}),"record":(.*)\}', re.DOTALL)
 _ENTRY: Final = re.compile(rb"(\d{19})/([!-~]+)")

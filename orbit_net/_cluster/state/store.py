@@ -22,6 +22,11 @@ MAX_ID: Final = 2_048
 """Maximum length of an actor ID, which consists of printable ASCII without spaces."""
 
 
+def is_actor(name: str) -> bool:
+    """Return whether a record's ID is that of an actor. Those of the runtime's own records start with ``#``."""
+    return not name.startswith("#")
+
+
 class Record(NamedTuple):
     """The stored record of one actor.
 

@@ -58,7 +58,9 @@ _TRANSACTION_DATA: Final = r"(decisions|votes)(\.db(-wal|-shm|-journal)?)?"
 TRANSACTION_LOG: Final = Layout("a transaction log", _LOG_DATA, _LOG_OTHER)
 RAFT: Final = Layout("a Raft log", _RAFT_DATA, _RAFT_OTHER, _TRANSACTION_DATA)
 TRANSACTIONS: Final = Layout("a transaction folder", _TRANSACTION_DATA, "", f"{_RAFT_DATA}|{_RAFT_OTHER}")
-NODE: Final = Layout("a node's data folder", r"transactions|homes|state\.db(-wal)?", r"raft|state\.db(-shm|\.new.*)")
+NODE: Final = Layout(
+    "a node's data folder", r"transactions|homes|state\.db(-wal)?", r"raft|state\.db(-shm|\.new.*)|store\.json(\.new)?"
+)
 
 
 def check_folder(path: Path, layout: Layout, files: Files | None = None) -> None:

@@ -1,4 +1,4 @@
-"""``orbit-net state``: copy the state and reminders of durable actors between stores."""
+"""``orbit-net state``: copy the state and reminders of durable actors between stores, or accept another store."""
 
 import json as json_format
 from pathlib import Path
@@ -10,11 +10,13 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
+from orbit_net._cluster.state.identity import ID_FORM, accept_store
+from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.node import NodeConfig
 
-app = typer.Typer(no_args_is_help=True, help="Copy the state of durable actors from one store to another.")
+app = typer.Typer(no_args_is_help=True, help="Manage the state store of durable actors.")
 
 
 @app.command()
@@ -27,7 +29,8 @@ def copy(
     """Copy the state and reminders of all durable actors to an empty store, and verify them.
 
     Stop the application first. The key space needs its nodes: run them without MODULE:OBJECT. The old store is not
-    changed, and an interrupted copy can be repeated. The environment applies to both configurations.
+    changed, and an interrupted copy can be repeated. The environment applies to both configurations. Afterwards the
+    nodes accept the new store, and once they have used it, they reject the old one.
 
     Example::
 
@@ -46,3 +49,35 @@ def copy(
 async def _copy(old: NodeConfig, new: NodeConfig) -> tuple[int, tuple[str, str]]:
     async with new_store(old) as source, new_store(new) as target:
         return await copy_records(source, target), (source.backend.name, target.backend.name)
+
+
+@app.command()
+def accept(
+    identity: Annotated[
+        str, typer.Argument(metavar="IDENTITY", help="The identity of the old store, from the node's message.")
+    ],
+    *,
+    config: ConfigFile = None,
+    json: Json = False,
+) -> None:
+    """Let nodes use the configured store as it is, in place of the store that they have recorded.
+
+    Nothing is copied: actors that the store lacks start empty. Run it once for the whole cluster. Running nodes follow
+    within seconds. The key space needs its nodes to run.
+
+    Example::
+
+        orbit-net state accept 5f0c2a9e41d7b386 --config a.toml
+    """
+    if not ID_FORM.fullmatch(identity):
+        raise Failure(f"invalid identity {identity!r}: it has 16 hexadecimal digits, and is in the node's message")
+    name, new = anyio.run(_accept, NodeConfig.load(config), identity)
+    if json:
+        print(json_format.dumps({"store": name, "identity": new, "replaces": identity}))
+    else:
+        print(printable(f"Accepted {name}, with the identity {new}, in place of {identity}"))
+
+
+async def _accept(config: NodeConfig, replaced: str) -> tuple[str, str]:
+    async with new_store(config) as store:
+        return store.backend.name, (await accept_store(store, replaced)).id

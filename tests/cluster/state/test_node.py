@@ -60,6 +60,7 @@ async def test_state_survives_a_restart_and_is_not_abandoned_by_a_change_of_stor
         async with OrbitNode(config_of(tmp_path)) as node, connect(node.address) as cluster:
             node.register(Wallet)
             assert await cluster.actor(Wallet, "ann").deposit(5) == expected
+    (tmp_path / "store.json").unlink()  # as version 0.2.0 leaves the folder
     with pytest.raises(ConfigurationError, match="run 'orbit-net state copy'"):
         OrbitNode(config_of(tmp_path, directory={"kind": "raft"})).register(Wallet)
     (tmp_path / "state.db").write_bytes(b"")

@@ -8,7 +8,9 @@ import pytest
 
 from orbit_net._cluster.node import operator_service
 from orbit_net._cluster.node.homes.backup import read_any_backup
+from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net._cluster.state.copying import copy
+from orbit_net._cluster.state.identity import Identity, read_identity, update_identity
 from orbit_net._cluster.state.store import Due, Write
 from orbit_net.cli import main
 from orbit_net.client import Channel, ChannelSettings
@@ -64,7 +66,7 @@ async def fill(store):
 
 
 async def check(store):
-    records = await store.scan(limit=9)
+    records = await store.scan(after="#~", limit=9)
     assert [(one.actor, one.data, one.due) for one in records] == RECORDS
     assert await store.due(2**62, limit=9) == [Due(RECORDS[0][2], "Wallet/ann")]
     await store.commit([Write("Wallet/bob", records[1].version, 7, b"1")])
@@ -88,11 +90,15 @@ async def test_backup_restores_state_and_reminders_to_any_store(configure, tmp_p
         target.write_text(target.read_text() + '[directory]\nkind = "raft"\n')
     async with running(await configure("old", old)) as (node, store):
         await fill(store)
+        await store.commit([Write("#receipts/x", 0, 0, b"{}")])
+        original = await update_identity(store, lambda _: Identity())
         assert await run("backup", "--plaintext", "--json", node.address, backup) == 0
     assert json.loads(capsys.readouterr().out)["actors"] == 2
     assert await run("snapshot", "restore", backup, "--config", target) == 0
     async with running(target) as (_, store):
         await check(store)
+        assert await store.load("#receipts/x") is not None
+        assert original.id != (await read_identity(store)).id == recorded_identity(tmp_path / "new").id
 
 
 @pytest.mark.slow
@@ -139,13 +145,33 @@ async def test_copy_fails_if_the_source_changes_meanwhile(tmp_path):
         write = target.backend.write
 
         async def write_late(commits):
-            target.backend.write = write
-            await source.commit([Write("Wallet/bob", 1, 7, b"1")])
+            if commits[0][0].actor != "#store":
+                target.backend.write = write
+                await source.commit([Write("Wallet/bob", 1, 7, b"1")])
             return await write(commits)
 
         target.backend.write = write_late
         with pytest.raises(StorageError, match="Wallet/bob was changed during the copy"):
             await copy(source, target)
+        assert (await read_identity(target)).incomplete
+        with pytest.raises(StorageError, match="unfinished copy"):
+            await copy(target, source)
+
+
+async def test_own_records_are_not_counted_and_do_not_make_a_store_non_empty(tmp_path):
+    async with store_of(data=tmp_path / "old") as source, store_of(data=tmp_path / "new") as target:
+        for store, data in ((source, b"1"), (target, b"2")):
+            await store.commit([Write("#clock", 0, 0, data, 2**62 + int(data)), Write("#receipts/x", 0, 0, data)])
+            await update_identity(store, lambda _: Identity())
+        with pytest.raises(StorageError, match="nothing to copy"):
+            await copy(source, target)
+        await fill(source)
+        assert await copy(source, target) == 2
+        assert (await target.load("#receipts/x")).data == b"1"
+        assert (await target.due(2**63 - 1, limit=9))[1:] == [Due(2**62 + 1, "#clock")]
+        assert (await read_identity(target)).id != (await read_identity(source)).id
+        with pytest.raises(StorageError, match="the same store"):
+            await copy(source, source)
 
 
 @pytest.mark.slow

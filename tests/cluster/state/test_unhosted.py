@@ -209,6 +209,7 @@ async def test_renamed_or_removed_class_is_reported_in_the_log_and_the_status(co
         for actor in classes:
             node.register(actor)
         async with node:
+            await node.wait_ready()
             await until(lambda: logged(caplog))
             [warning] = logged(caplog)
             assert "type Wallet, which has overdue reminders" in warning

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 import anyio
@@ -12,9 +13,10 @@ from orbit_net._cluster.directory.etcd.client import end_of
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.node.state import StoreKind, new_store, state_keys, store_kind
 from orbit_net._cluster.state.backend import check_format
-from orbit_net._cluster.state.copying import check_target, insert
+from orbit_net._cluster.state.copying import check_target, fill
 from orbit_net._cluster.state.etcd import ANY_RECORD
-from orbit_net._cluster.state.store import Write
+from orbit_net._cluster.state.identity import IDENTITY, Identity
+from orbit_net._cluster.state.store import Write, is_actor
 from orbit_net.errors import ConfigurationError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import DeleteRangeRequest
@@ -32,22 +34,29 @@ if TYPE_CHECKING:
 def count_actors(backup: Backup) -> int:
     """Return the number of durable actors in a backup."""
     if backup.actors is not None or backup.keyspace is None:
-        return len(backup.actors or ())
+        return sum(is_actor(record.actor) for record in backup.actors or ())
     return sum(bool(ANY_RECORD.search(pair.key)) for pair in backup.keyspace.versions.range(b"", None))
 
 
-def prepare_actors(backup: Backup, config: NodeConfig) -> tuple[Backup, Callable[[], None]]:
+def prepare_actors(backup: Backup, config: NodeConfig) -> tuple[Backup, Callable[[], Identity | None]]:
     """Check that the node's store can take the backup's actors.
 
     Returns the backup to restore, whose key space has them if that is the store, and a function that writes them to
-    any other store. Raises :class:`ConfigurationError` and :class:`StorageError`.
+    any other store and returns the store's new identity. Raises :class:`ConfigurationError` and :class:`StorageError`.
     """
     keys = state_keys(config)
     records = _from_keyspace(backup, keys) if backup.actors is None else backup.actors
+    records = [record for record in records if record.actor != IDENTITY]
     if store_kind(config) is StoreKind.KEYSPACE:
         if backup.actors is not None:
             keyspace = _with_records(backup.keyspace or Keyspace(), keys, records)
             backup = replace(backup, keyspace=keyspace, raft=backup.raft or SnapshotHead(keyspace=True))
+        if records and backup.keyspace is not None:
+            identity = Identity(sha256(backup.checksum).hexdigest()[:16])  # the same on every node
+            stored = backup.keyspace.versions.get(keys.actors + IDENTITY.encode())
+            write = Write(IDENTITY, 0 if stored is None else stored.mod_revision, 0, identity.encode())
+            backup.keyspace.apply(0, encode_request(keys.transaction([write])))
+            return backup, lambda: identity
     elif records:
         anyio.run(_check, config, records)
         return backup, partial(anyio.run, _write, config, records)
@@ -87,6 +96,6 @@ async def _check(config: NodeConfig, records: Sequence[Record]) -> None:
         await check_target(store, load)
 
 
-async def _write(config: NodeConfig, records: Sequence[Record]) -> None:
+async def _write(config: NodeConfig, records: Sequence[Record]) -> Identity:
     async with new_store(config) as store:
-        await insert(store, records)
+        return await fill(store, records)

@@ -15,6 +15,7 @@ from orbit_net._cluster.keyspace.core.commands import decode_request, encode_req
 from orbit_net._cluster.node.homes.actor_records import prepare_actors
 from orbit_net._cluster.node.homes.core import UNKNOWN, Home, Record, merge_states
 from orbit_net._cluster.node.homes.store import RecordStore
+from orbit_net._cluster.node.store_record import record_identity
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.messages import Snapshot
@@ -63,7 +64,7 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
     with closing(RecordStore(folder)) as store:
         store.load()
         store.save(Record(restoring=True))
-        write_actors()
+        record_identity(folder, write_actors())
         with closing(DiskVoteLog(folder / "transactions" / "votes")) as log:
             log.load()
             records = (Kept(*each) for each in states.items())

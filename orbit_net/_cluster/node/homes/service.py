@@ -19,6 +19,7 @@ from orbit_net._cluster.node.homes.backup import actor_parts
 from orbit_net._cluster.node.homes.core import merge_states, names
 from orbit_net._cluster.node.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
 from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net._cluster.state.identity import IDENTITY
 from orbit_net._cluster.transactions.core.records import Stored
 from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net.errors import (
@@ -299,6 +300,8 @@ class HomesService(HomesServiceBase):
             request = await next_step(first=True)
             if homes.transactional:
                 await self._check_verified()
+            if request.actors and (guard := self._parts.store.guard) is not None:
+                await guard.check_for_backup()
             with anyio.move_on_after(_PAUSE) as pause, homes.holding():
                 await _until(lambda: not coordinator.under_way, _QUIESCE)
                 await next_step()
@@ -316,7 +319,7 @@ class HomesService(HomesServiceBase):
                 await stream.send_message(StatePart(actors=ActorRecords()))
                 async with aclosing(store.snapshot()) as pages:
                     async for page in pages:
-                        for part in actor_parts(page):
+                        for part in actor_parts(record for record in page if record.actor != IDENTITY):
                             await stream.send_message(part)
             for parts in (_state_parts(view, Stored(stored.states)), snapshot):
                 async for part in _paced(parts):

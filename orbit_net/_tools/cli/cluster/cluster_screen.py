@@ -72,6 +72,9 @@ def _heading(overview: Overview) -> Iterator[Cell]:
         yield Cell(f"leader {overview.leader} in term {overview.term}")
     elif any(node.role is not None for node in nodes):
         yield Cell("no leader", tone=Tone.BAD)
+    failing = sum(node.store is not None and node.store.health not in ("ok", "unchecked") for node in nodes)
+    if failing:
+        yield Cell(f"state store failing on {failing}", tone=Tone.BAD)
     doubts = sum(node.in_doubt or 0 for node in nodes)
     if doubts:
         yield Cell(f"{count(doubts)} transactions in doubt", tone=Tone.WARNING)
@@ -132,7 +135,7 @@ def _troubles(nodes: Sequence[NodeFigures]) -> Iterator[Row]:
     for node in nodes:
         if not node.answers:
             yield Row([Cell(node.name), silence(node.failure, node.silent, was_heard=node.was_heard)])
-        for reason in (*node.not_ready, *node.degraded, *node.slow_turns, *node.warnings):
+        for reason in dict.fromkeys((*node.not_ready, *node.degraded, *node.slow_turns, *node.warnings)):
             yield Row([Cell(node.name), Cell(reason, tone=Tone.WARNING)])
         if node.in_doubt:
             text = f"{count(node.in_doubt)} transactions in doubt, the oldest for {age(node.oldest_in_doubt)}"

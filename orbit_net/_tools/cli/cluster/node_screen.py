@@ -71,9 +71,13 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
         for turn in actors.slow_turns:
             yield "slow turn", Cell(turn, tone=Tone.WARNING)
     for reason in report.degraded:
-        yield "degraded", Cell(reason, tone=Tone.WARNING)
+        if reason not in report.not_ready:
+            yield "degraded", Cell(reason, tone=Tone.WARNING)
     for warning in report.warnings:
         yield "warning", Cell(warning, tone=Tone.WARNING)
+    if (store := report.store) is not None:
+        text = f"{store.health}: {store.name}, identity {store.identity or 'unknown'}"
+        yield "state store", Cell(text, tone=Tone.PLAIN if store.health == "ok" else Tone.WARNING)
     if (raft := report.raft) is not None:
         yield "role", Cell(f"{raft.role} in term {raft.term}, leader {raft.leader or 'unknown'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))

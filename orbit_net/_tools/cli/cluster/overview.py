@@ -22,6 +22,15 @@ _OPERATORS: Final = "orbit.node.OperatorService/"
 """Excluded from the traffic figures, because polling would make an idle node look busy."""
 
 
+@dataclass(frozen=True, slots=True)
+class StoreFigures:
+    """The state store of one node."""
+
+    name: str
+    identity: str
+    health: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFigures:
     """The figures of one node. None means unknown or not applicable."""
@@ -39,8 +48,9 @@ class NodeFigures:
     not_ready: Sequence[str] = ()
     slow_turns: Sequence[str] = ()
     degraded: Sequence[str] = ()
-    """Why transactional state is unavailable."""
+    """Why transactional state or the state store is unavailable."""
     warnings: Sequence[str] = ()
+    store: StoreFigures | None = None
     uptime: float | None = None
     role: str | None = None
     term: int | None = None
@@ -126,6 +136,8 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
             apply_lag=max(0, raft.commit_index - raft.applied_index),
             replication_lag=_replication_lag(report.node_id, leading),
         )
+    if (store := report.store) is not None:
+        figures = replace(figures, store=StoreFigures(store.name, store.identity, store.health))
     if (found := report.transactions) is not None:
         figures = replace(figures, in_doubt=found.in_doubt, oldest_in_doubt=known(found.oldest_in_doubt))
     return figures

@@ -38,6 +38,7 @@ __all__ = [
     "ShardHome",
     "SnapshotHead",
     "StatePart",
+    "StoreReport",
     "TransactionReport",
 ]
 
@@ -211,10 +212,13 @@ class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=d
     """Its part in transactions; absent where it takes none."""
 
     degraded: "list[str]" = _pb.field(20, "string", repeated=True)
-    """Why transactional state is unavailable although the node may be ready, a reason each."""
+    """Why transactional state or the state store is unavailable although the node may be ready, a reason each."""
 
     warnings: "list[str]" = _pb.field(21, "string", repeated=True)
     """Problems that need an operator but do not affect the node, such as stored actors of a type that no node hosts."""
+
+    store: "StoreReport | None" = _pb.field(22, "message", optional=True)
+    """The state store of its durable actors; absent if it hosts none."""
 
 
 @dataclass(eq=False, repr=False)
@@ -475,6 +479,26 @@ class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_p
 
     actors: "ActorRecords | None" = _pb.field(5, "message", optional=True)
     """Records of the state store. An empty store sends one empty page."""
+
+
+@dataclass(eq=False, repr=False)
+class StoreReport(_pb.Message, name="orbit.node.StoreReport", pool=default_message_pool):
+    """The state store of a node. Nodes compare these with each other."""
+
+    name: "str" = _pb.field(1, "string")
+    """The store that the configuration selects, without credentials."""
+
+    identity: "str" = _pb.field(2, "string")
+    """The identity of the store that the node uses or expects; empty while it knows none."""
+
+    recorded: "bool" = _pb.field(3, "bool")
+    """Whether the node has recorded this identity, as opposed to having only found it in the store."""
+
+    serving: "bool" = _pb.field(4, "bool")
+    """Whether the node has accepted the store for its durable actors. An outage does not change this."""
+
+    health: "str" = _pb.field(5, "string")
+    """`unchecked`, `ok`, `unavailable`, `unwritable` or `wrong_store`."""
 
 
 @dataclass(eq=False, repr=False)

@@ -1,0 +1,392 @@
+"""Guards a node's state store: actors reach it only while it is known to be the cluster's store.
+
+A *check* reads the store's identity and compares it with the node's record and the peers'. It also reads some
+*witnesses*: records whose version this node knows. A version never decreases, so a lower one proves a rollback.
+
+Checks run every second. A request waits for a new one if the last is old, or if a request has failed since. So the
+first request after a failover follows a check, while the last save before it is still a witness.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+import anyio
+from anyio import to_thread
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.node.store_health import StoreHealth
+from orbit_net._cluster.node.store_record import record_identity, recorded_identity
+from orbit_net._cluster.node.store_rules import StoreClaim, WrongStore, check_peers, check_record, remedy
+from orbit_net._cluster.state.identity import IDENTITY, Identity, identity_in, read_identity, update_identity
+from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+    from orbit_net._cluster.node.config import NodeConfig
+    from orbit_net._cluster.state.batching import BatchedStore
+    from orbit_net._cluster.state.store import Due, Record, Write
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+Result = TypeVar("Result")
+
+_INTERVAL: Final = 1.0
+"""Seconds between two checks."""
+_VALID: Final = 2.0
+"""Seconds for which requests rely on a check."""
+_PEER_INTERVAL: Final = 60.0
+"""Seconds between two comparisons with the peers while the node serves."""
+_SAVES: Final = 4
+"""The latest saves that are witnesses. Concurrent batches are not acknowledged in the order of the store's log."""
+_CONFLICTS: Final = 32
+
+
+class GuardHost(Protocol):
+    """The part of a node that the guard uses. It is built from the node's parts, which include the guard."""
+
+    async def peer_stores(self) -> Mapping[str, StoreClaim | None]:
+        """Return the stores of the peers that respond."""
+
+    async def reload_actors(self) -> None:
+        """Discard the cached state of durable actors."""
+
+    async def checked(self, *, withdraw: bool) -> None:
+        """Act on a check. ``withdraw`` is whether this node rejects its store while another node serves."""
+
+
+class StoreGuard:
+    """A :class:`~orbit_net._cluster.state.store.StateStore`. It does not contact ``database`` before its first request.
+
+    ``file`` is the database's file, if it is SQLite.
+    """
+
+    def __init__(self, config: NodeConfig, database: BatchedStore, file: Path | None) -> None:
+        self.health = StoreHealth(config.node_id)
+        self.is_active = False
+        """Whether the store has been used, after which it is checked."""
+        self._node = config.node_id
+        self._folder = None if config.folder is None else Path(config.folder)
+        self._timeout = config.state.timeout
+        self._database = database
+        self._name = database.backend.name
+        self._file = file
+        self._inode: int | None = None
+        self._clock: Callable[[], float] = anyio.current_time
+        # The identities.
+        self._recorded: Identity | None = None
+        self._recording = anyio.Lock()
+        self._found: Identity | None = None
+        """The store's identity, if the node's own record permits it."""
+        self._peers: dict[str, StoreClaim] = {}
+        self._is_serving = False
+        # The checks, which are numbered from 1.
+        self._started = self._finished = self._wanted = self._trusted_from = 0
+        self._valid_until = -inf
+        self._failure: StorageError | None = None
+        self._wake, self._checked = Signal(), Signal()
+        self._reloads = 0
+        # The witnesses, as actor and version.
+        self._saved: deque[tuple[str, int]] = deque(maxlen=_SAVES)
+        self._expected: deque[tuple[str, int]] = deque(maxlen=_CONFLICTS)
+        self._verified: list[tuple[str, int]] = []
+        # The test write.
+        self._must_write = False
+        self._unwritable: str | None = None
+
+    @property
+    def claim(self) -> StoreClaim:
+        """This node's store, as it is reported to the peers."""
+        own, recorded = self._found or self._recorded, self._recorded
+        if own is None:
+            return StoreClaim("", self._name, is_recorded=False, is_serving=False)
+        is_recorded = recorded is not None and own.id == recorded.id
+        return StoreClaim(own.id, self._name, is_recorded, is_recorded and self._is_serving)
+
+    # --- requests --------------------------------------------------------------------------------
+
+    async def load(self, actor: str) -> Record | None:
+        """Return an actor's record, or None. Only the cluster's store can show that an actor has none."""
+        record = await self._read(lambda: self._database.load(actor))
+        if record is None:
+            found = identity_in(self._database, await self._read(lambda: self._database.load(IDENTITY)))
+            if found is None or found.id != self.claim.id:
+                self._distrust()
+                return await self._read(lambda: self._database.load(actor))
+        return record
+
+    async def due(self, until: int, *, after: Due | None = None, limit: int) -> Sequence[Due]:
+        """Return the next entries of the reminder index."""
+        return await self._read(lambda: self._database.due(until, after=after, limit=limit))
+
+    async def scan(self, *, after: str = "", limit: int) -> Sequence[Record]:
+        """Return the next records in the order of their IDs."""
+        return await self._read(lambda: self._database.scan(after=after, limit=limit))
+
+    async def _read(self, request: Callable[[], Awaitable[Result]]) -> Result:
+        if self._clock() >= self._valid_until:
+            await self._wait_valid(StorageError)
+        try:
+            return await request()
+        except StorageError:
+            self._distrust()
+            raise
+
+    async def commit(self, writes: Sequence[Write]) -> Sequence[int]:
+        """Apply all writes or none, and return the versions."""
+        if self._clock() >= self._valid_until:
+            reloads = self._reloads
+            await self._wait_valid(CommitFailed)
+            if reloads != self._reloads:
+                raise Conflict(f"{self._name} was replaced or has gone back in time")
+        try:
+            versions = await self._database.commit(writes)
+        except Fenced:
+            raise
+        except Conflict:
+            self._expected.extend((write.actor, write.version) for write in writes if write.version)
+            self._distrust()
+            raise
+        except StorageError:
+            self._must_write = True
+            self._distrust()
+            raise
+        for write, version in zip(writes, versions, strict=True):
+            if write.data is not None:
+                self._saved.append((write.actor, version))
+                break
+        return versions
+
+    def _distrust(self) -> None:
+        """Make requests wait for a check that has not started yet."""
+        self._valid_until, self._trusted_from = -inf, self._started + 1
+
+    async def _wait_valid(self, error: type[StorageError]) -> None:
+        """Wait for a successful check, or raise ``error``."""
+        if isinstance(self._failure, WrongStore):
+            raise error(f"wrong state store: {self._failure}")
+        self.is_active = True
+        self._wanted = wanted = max(self._trusted_from, self._finished + 1)
+        self._wake.set()
+        with anyio.move_on_after(self._timeout):
+            while self._finished < wanted:
+                await self._checked.wait()
+                if self._failure is not None:
+                    break
+            if self._failure is None:
+                return
+        reason = self._failure or f"the check of {self._name} timed out after {self._timeout:g} s"
+        raise error(f"wrong state store: {reason}" if isinstance(reason, WrongStore) else str(reason))
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        """Read the node's record. Raises :class:`StorageError`."""
+        self._clock = current_backend().clock
+        if self._folder is not None:
+            self._recorded = await to_thread.run_sync(recorded_identity, self._folder)
+
+    async def check_at_start(self) -> None:
+        """Compare the store with the node's record. Raises :class:`WrongStore`, and the errors of the store."""
+        await self._check_file()
+        await self._database.prepare()
+        self._check_record(await read_identity(self._database))
+
+    async def check_for_backup(self) -> None:
+        """Raise :class:`StorageError` if a backup would read another store than the cluster's."""
+        if self.is_active:
+            await self._wait_valid(StorageError)
+        elif self._recorded is not None:
+            await self.check_at_start()
+
+    async def wait_checked(self) -> None:
+        """Wait until :attr:`health` has the result of a new check, for at most the store's timeout."""
+        self._distrust()
+        with suppress(StorageError):
+            await self._wait_valid(StorageError)
+
+    async def run(self, host: GuardHost) -> None:
+        """Check the store from its first use until cancelled."""
+        while not self.is_active:
+            await self._wake.wait()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._run_slow_checks, host)
+            while True:
+                await self._check(host)
+                with anyio.move_on_after(_INTERVAL):
+                    while self._wanted <= self._finished:
+                        await self._wake.wait()
+
+    async def _run_slow_checks(self, host: GuardHost) -> None:
+        """Poll the peers, and test a write after a failed save. Requests do not wait for either."""
+        polled = self._clock()
+        while True:
+            await anyio.sleep(_INTERVAL)
+            if self._is_serving and self._must_write and self._failure is None:
+                await self._write()
+            if self._is_serving and self._clock() - polled >= _PEER_INTERVAL:
+                await self._poll_peers(host)
+                polled = self._clock()
+
+    # --- one check -------------------------------------------------------------------------------
+
+    async def _check(self, host: GuardHost) -> None:
+        self._started += 1
+        lost = None
+        try:
+            lost = await self._verify(host)
+        except StorageError as error:
+            self._valid_until, self._failure = -inf, error
+        else:
+            self._failure = None
+            if self._started >= self._trusted_from:
+                self._valid_until = self._clock() + _VALID
+        self._finished = self._started
+        self.health.record(self._clock(), self._failure, self._unwritable, lost)
+        self._checked.set()
+        is_wrong = isinstance(self._failure, WrongStore)
+        if is_wrong and self._is_serving:
+            self._is_serving = False
+            await self._reload(host)
+        if is_wrong and self._found is None:
+            await self._poll_peers(host)
+        await host.checked(withdraw=not self._is_serving and any(one.is_serving for one in self._peers.values()))
+
+    async def _verify(self, host: GuardHost) -> str | None:
+        """Return the evidence of a rollback, if any. Raises :class:`WrongStore`, and the errors of the store."""
+        recorded, lost = self._recorded, None  # before the read, since a test write may raise the generation
+        found = await self._identify(host)
+        if recorded is None or found.id != recorded.id:
+            if self._is_serving:
+                await self._reload(host)
+            self._saved.clear()
+            self._expected.clear()
+            self._verified = []
+            await self._record(found)
+            await self._check_file()
+            _log.info("%s has adopted %s as its state store, with the identity %s", self._node, self._name, found.id)
+        else:
+            lost = await self._lost_save()
+            if found.generation < recorded.generation:
+                lost = lost or f"{self._name} has generation {found.generation}, but had {recorded.generation}"
+                await self._record(found)
+            if lost is not None:
+                await self._reload(host)
+            elif self._is_serving:
+                return None
+        self._is_serving = True
+        await self._write()
+        return lost
+
+    async def _identify(self, host: GuardHost) -> Identity:
+        """Return the store's identity if the node may use the store. A new cluster's store is given one."""
+        try:
+            await self._check_file()
+            found = await read_identity(self._database)
+            if found is None and self._recorded is None:
+                await self._poll_peers(host)
+                # Read again: a peer may have just created the identity that it reports.
+                if (found := await read_identity(self._database)) is None:
+                    check_peers(self.claim, None, self._peers)
+                    found = await update_identity(self._database, lambda old: old or Identity())
+            self._check_record(found)
+        except WrongStore:
+            self._found = None
+            raise
+        assert found is not None
+        # The peers see this before they are polled, so of two nodes that start together at least one sees the other.
+        self._found = found
+        if self.claim.is_serving:
+            with suppress(WrongStore):
+                check_peers(self.claim, found, self._peers)
+                return found
+        await self._poll_peers(host)
+        check_peers(self.claim, found, self._peers)
+        return found
+
+    def _check_record(self, found: Identity | None) -> None:
+        check_record(self._name, found, self._recorded, has_saved=bool(self._saved or self._verified))
+
+    async def _check_file(self) -> None:
+        """Detect a missing or replaced SQLite file. A read would create it, or use the old file that is still open."""
+        if self._file is None or self._recorded is None:
+            return
+        try:
+            inode = (await to_thread.run_sync(self._file.stat)).st_ino
+        except FileNotFoundError:
+            raise WrongStore(
+                f"this node's actors are in the state store {self._recorded.id}, but {self._file} is missing. "
+                f"{remedy(self._recorded.id)}"
+            ) from None
+        except OSError as error:
+            raise StorageError(str(error)) from None
+        if self._inode not in (None, inode):
+            raise WrongStore(f"{self._file} was replaced while the node was running: restart the node")
+        self._inode = inode
+
+    async def _poll_peers(self, host: GuardHost) -> None:
+        """Update the peers' claims. A rejecting node keeps those of serving peers, in case they go down."""
+        kept = {name: one for name, one in self._peers.items() if one.is_serving and not self._is_serving}
+        claims = {**kept, **await host.peer_stores()}
+        self._peers = {name: claim for name, claim in claims.items() if claim is not None}
+
+    async def _lost_save(self) -> str | None:
+        """Read the witnesses, and describe one that has gone back. The latest save stays a witness."""
+        latest = list(self._saved)[-1:] or self._verified
+        witnesses, lost = {*self._verified, *self._saved, *self._expected}, list[str]()
+
+        async def compare(actor: str, version: int) -> None:
+            record = await self._database.load(actor)
+            if record is None or record.version < version:
+                now = "no record" if record is None else f"version {record.version}"
+                lost.append(f"{actor} had version {version} in {self._name}, and now has {now}")
+
+        if witnesses:
+            await gather(compare, witnesses)
+        for queue in (self._saved, self._expected):
+            while queue and (lost or queue[0] in witnesses):
+                queue.popleft()
+        self._verified = [] if lost else latest
+        return min(lost, default=None)
+
+    async def _reload(self, host: GuardHost) -> None:
+        self._valid_until = -inf
+        self._reloads += 1
+        await host.reload_actors()
+
+    async def _record(self, identity: Identity, *, only_after: Identity | None = None) -> None:
+        async with self._recording:
+            if only_after is None or only_after is self._recorded:
+                if self._folder is not None:
+                    await to_thread.run_sync(record_identity, self._folder, identity)
+                self._recorded = identity
+
+    async def _write(self) -> None:
+        """Raise the store's generation. That shows that the store takes writes, and outdates its earlier copies."""
+        recorded = self._recorded
+        assert recorded is not None
+
+        def advance(old: Identity | None) -> Identity:
+            if old is None or old.id != recorded.id:
+                raise StorageError(f"the identity of {self._name} has changed")
+            return replace(old, generation=old.generation + 1)
+
+        self._must_write = False
+        try:
+            await self._record(await update_identity(self._database, advance), only_after=recorded)
+            self._unwritable = None
+        except StorageError as error:
+            self._must_write, self._unwritable = True, str(error)
+
+    def __repr__(self) -> str:
+        return f"<StoreGuard of {self._name}, {self.health.condition}>"

@@ -1,0 +1,109 @@
+"""The stored form of a store's identity, the rules that compare identities, and the timing of the store's health."""
+
+from pathlib import Path
+
+import pytest
+
+from orbit_net._cluster.node.store_health import StoreHealth
+from orbit_net._cluster.node.store_rules import StoreClaim, WrongStore, check_peers, check_record
+from orbit_net._cluster.state.identity import Identity, decode_identity
+from orbit_net.errors import StorageError
+from orbit_net.model import NodeId
+
+STORED = (Path(__file__).parents[2] / "compat" / "data" / "store-1.json").read_bytes()
+X, Y = "a" * 16, "b" * 16
+
+
+def test_format_1_is_read_and_written():
+    identity = Identity("5f0c2a9e41d7b386", 7, {"93ab0000000000ff": 4, "0123456789abcdef": None})
+    assert decode_identity(STORED, "f") == decode_identity(b"\xef\xbb\xbf" + STORED + b"\r\n", "f") == identity
+    assert identity.encode() == STORED
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        *((data, "damaged") for data in (b"", b"[]", b"\xff", STORED[:-9], STORED.replace(b":7", b':"7"'))),
+        (STORED.replace(b'"format":1', b'"format":2'), "newer format"),
+    ],
+)
+def test_unreadable_identity_is_an_error(data, cause):
+    with pytest.raises(StorageError, match=f"store.json .*{cause}"):
+        decode_identity(data, "store.json")
+
+
+def passes(check, *arguments, **options):
+    try:
+        check(*arguments, **options)
+    except WrongStore:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    ("found", "has_saved", "expected"),
+    [
+        (Identity(X), True, True),
+        (None, False, False),
+        (Identity(Y), False, False),
+        (Identity(Y, replaces={X: 3}), False, True),
+        (Identity(Y, replaces={X: 2}), False, False),
+        (Identity(Y, replaces={X: 3}), True, False),
+        (Identity(Y, replaces={X: None}), True, True),
+        (Identity(Y, replaces={X: None}, incomplete=True), False, False),
+    ],
+)
+def test_node_accepts_only_its_store_a_current_copy_or_an_accepted_one(found, has_saved, expected):
+    assert passes(check_record, "s", found, Identity(X, 3), has_saved=has_saved) is expected
+
+
+def claim(identity, stage):
+    return StoreClaim(identity, "s", stage != "new", stage == "serving")
+
+
+@pytest.mark.parametrize(
+    ("own", "replaces", "peers", "expected"),
+    [
+        ("new", {}, [], True),
+        ("new", {}, [(X, "new")], True),
+        ("new", {}, [(Y, "new")], False),
+        ("new", {}, [(X, "new"), (Y, "new")], True),
+        ("new", {}, [(X, "new"), (Y, "recorded")], False),
+        ("new", {Y: 1}, [(Y, "recorded")], True),
+        ("new", {Y: None}, [(Y, "serving")], False),
+        ("recorded", {}, [(Y, "serving")], False),
+        ("serving", {}, [(Y, "recorded")], True),
+        ("serving", {}, [(Y, "serving")], False),
+        ("serving", {}, [(X, "serving"), (Y, "serving")], True),
+        ("serving", {}, [(Y, "recorded"), (Y, "recorded")], False),
+    ],
+)
+def test_store_must_outweigh_those_of_the_peers(own, replaces, peers, expected):
+    claims = {f"n{index}": claim(*peer) for index, peer in enumerate(peers)}
+    assert passes(check_peers, claim(X, own), Identity(X, replaces=replaces), claims) is expected
+
+
+def test_only_a_long_outage_or_a_store_that_never_worked_makes_the_node_unready():
+    health, down = StoreHealth(NodeId("a")), StorageError("refused")
+    for now, failure, is_ready in [
+        (0, down, False),
+        (1, None, True),
+        (2, down, True),
+        (31, down, True),
+        (32, None, True),
+        (33, down, True),
+        (63, down, False),
+        (64, None, True),
+        (65, WrongStore("other"), False),
+        (66, down, False),
+    ]:
+        health.record(now, failure, None, None)
+        assert (health.not_ready is None, bool(health.degraded())) == (is_ready, failure is not None), now
+
+
+def test_rollback_is_logged_once_and_shown_for_an_hour(caplog):
+    health = StoreHealth(NodeId("a"))
+    for now, lost, shown in [(0, "first", 1), (1, "second", 1), (3_600, None, 1), (3_601, None, 0)]:
+        health.record(now, None, None, lost)
+        assert len(health.warnings()) == shown
+    assert [record.args[1] for record in caplog.records] == ["first"]
