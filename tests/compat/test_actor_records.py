@@ -1,15 +1,20 @@
-"""Records of durable actors in format 1 open whole. The file in ``data`` never changes."""
+"""Records of durable actors in each format open whole. The files in ``data`` never change."""
 
 import json
 import time
+from dataclasses import dataclass, field
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
 
 import anyio
 import pytest
 
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._cluster.state.store import Write
+from orbit_net.actors import Actor
 from support.wallets import Wallet
 
 RECORDS = Path(__file__).parent / "data" / "actor-records-1.jsonl"
@@ -31,3 +36,47 @@ async def test_format_1_keeps_state_keys_reminders_and_deletions(actor_cluster, 
     )
     await anyio.sleep(3_600 + 120)
     assert [await cluster.actor(Saver, key).balance() for key in ("ann é/1", 5, None)] == [11, 2, 0]
+
+
+@dataclass
+class Charge:
+    amount: int
+
+
+@dataclass
+class Refund:
+    amount: int
+
+
+@dataclass
+class Book:
+    entries: list[Charge | Refund] = field(default_factory=list)
+    opened: datetime | None = None
+    extra: Any = None
+
+
+class Ledger(Actor[Book]):
+    async def add(self, entry: Charge | Refund) -> int:
+        self.state.entries.append(entry)
+        return len(self.state.entries)
+
+    async def describe(self) -> str:
+        return repr(self.state)
+
+
+@pytest.mark.anyio
+async def test_format_2_keeps_tags_and_archived_keys(actor_cluster, monkeypatch):
+    lines = RECORDS.with_name("actor-records-2.jsonl").read_text("utf-8").splitlines()
+    store, records = MemoryStore(), [json.loads(line) for line in lines]
+    assert json.loads(records[0]["data"])["format"] == 2
+    store.apply([Write(one["actor"], 0, 0, one["data"].encode(), one["due"]) for one in records])
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: records[0]["due"] / 1_000 - 60)
+        cluster = await actor_cluster(Ledger, store=store)
+    assert await cluster.actor(Ledger, "a", idempotency_key="archived").add(Charge(1)) == 1
+    assert await cluster.actor(Ledger, "a", idempotency_key="newer").add(Refund(2)) == 2
+    await anyio.sleep(120)
+    opened = datetime(2026, 7, 1, 9, tzinfo=ZoneInfo("Europe/Paris"))
+    assert await cluster.actor(Ledger, "a").describe() == repr(
+        Book([Charge(1), Refund(2), Refund(3)], opened, (1, [2]))
+    )
