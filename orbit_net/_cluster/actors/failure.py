@@ -75,7 +75,8 @@ def error_of(invocation: Invocation, failure: InvocationFailure) -> InvocationFa
     for name in names:
         # The module that defines the class may be the caller's main program.
         kind = known.get(name) or known.get(f"__main__:{name.partition(':')[2]}")
-        if kind is not None:
+        # Python itself assigns to an exception on its way up, which a frozen dataclass rejects.
+        if kind is not None and not getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
             error = (OSError if issubclass(kind, OSError) else Exception).__new__(kind)
             vars(error).update(vars(plain))
             error.args = plain.args

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+import inspect
+from datetime import UTC, datetime, timedelta
+from functools import wraps
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from orbit_net._base.public import set_module
@@ -14,7 +16,6 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from datetime import timedelta
 
     from typing_extensions import TypeVar as DefaultedTypeVar
 
@@ -35,10 +36,21 @@ def transactional(function: Function) -> Function:
 
     The method runs again after a conflict, so it should have no effects other than on state, reminders and timers. If
     any of its calls to an :class:`Actor` fails, nothing changes, even if the method catches the error. Called within a
-    transaction, it joins that one.
+    transaction, it joins that one. Called directly by another method of its actor, it makes the rest of that turn a
+    transaction as soon as it calls an actor.
     """
-    setattr(function, TRANSACTIONAL, True)
-    return function
+
+    @wraps(function)
+    async def method(*positional: Any, **named: Any) -> Any:
+        turn = calling.get()
+        if not isinstance(turn, TurnContext) or turn.over or turn.transaction is not None:
+            return await function(*positional, **named)
+        with turn.atomically():
+            return await function(*positional, **named)
+
+    marked: Any = method if inspect.iscoroutinefunction(function) else function
+    setattr(marked, TRANSACTIONAL, True)
+    return marked  # type: ignore[no-any-return]
 
 
 @set_module("orbit_net.messaging")
@@ -183,15 +195,18 @@ def _name(name: object) -> str:
 
 def _method_name(actor: object, method: Any) -> str:
     name: str = getattr(method, "__name__", "")
-    if getattr(actor, name, None) != method or not name:
-        raise ConfigurationError(
-            f"a timer or reminder needs a method of its own actor, such as self._expire, not {name or type(method)}"
-        )
-    return name
+    for attribute in (name, *(f"_{kind.__name__.lstrip('_')}{name}" for kind in type(actor).__mro__)):  # or mangled
+        if name and getattr(actor, attribute, None) == method:
+            return attribute
+    raise ConfigurationError(
+        f"a timer or reminder needs a method of its own actor, such as self._expire, not {name or type(method)}"
+    )
 
 
 def _schedule(after: float | timedelta | None, every: float | timedelta | None) -> tuple[float, float | None]:
     period = None if every is None else duration("every", every)
+    if isinstance(after, timedelta):
+        after = max(after, timedelta())  # the time until a deadline that has passed
     if after is not None:
         return duration("after", after, zero=True), period
     if period is None:

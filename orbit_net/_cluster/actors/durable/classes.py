@@ -31,12 +31,13 @@ from orbit_net._cluster.actors.durable.conversion import (
     within,
 )
 from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
-from orbit_net._cluster.actors.durable.unknown_fields import MessageRest
+from orbit_net._cluster.actors.durable.unknown_fields import MessageRest, without_dropped_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
 _MISSING: Final[Any] = dataclasses.MISSING
+_SECOND_OF_ONEOF: Final = "another field of its oneof is set too"
 
 
 def is_message(kind: Any) -> bool:
@@ -152,7 +153,7 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         try:
             made = kind(**given)
         except Exception as error:  # from __post_init__
-            raise Mismatch(f"{kind.__name__}() raised {type(error).__name__}") from error
+            raise Mismatch(f"{kind.__name__}() raised {type(error).__name__}", raised=error) from error
         if assigned:
             for name, field in assigned.items():
                 object.__setattr__(made, name, field)
@@ -253,22 +254,28 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
     values = (dict, list, str, int, float, bool)  # well-known types are not objects
     if issubclass(kind, betterproto2.Message):
         to_json, from_json = kind.to_dict, kind.from_dict
-        names = {one.name for one in dataclasses.fields(kind)}
+        names = [one.name for one in dataclasses.fields(kind) if not one.name.startswith("_")]
     else:
         google = import_module("google.protobuf.json_format")
-        to_json, names = google.MessageToDict, set()
+        to_json, names = google.MessageToDict, []
 
         def from_json(value: Any, **options: bool) -> Any:
             return google.ParseDict(value, kind(), **options)
 
     write = checked(kind.__name__, (kind,), to_json)
+    write_fields = checked(kind.__name__, (dict,), lambda fields: to_json(kind(**fields)))
     read = checked(kind.__name__, values, from_json, None)
     read_known = checked(kind.__name__, values, partial(from_json, ignore_unknown_fields=True), None)
 
     def encode(value: Any) -> Any:
-        written = write(value)
+        try:
+            written = write(value)
+        except Mismatch:
+            if names and type(value) is kind:
+                _located(write_fields, {name: getattr(value, name) for name in names})
+            raise
         if stored:
-            read(written)  # assignments to a message are not checked
+            _located(read, written)  # assignments to a message are not checked
             for name in getattr(value, "__dict__", ()) if names else ():
                 if name not in names and not name.startswith("_"):
                     raise Mismatch(f"it is not a field of {kind.__name__}, so it would not be saved", f".{name}")
@@ -285,17 +292,36 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
                 value = {name: one for name, one in value.items() if name != INLINE}
         active, unknown = visitor.get(), None
         try:
-            made = read(value)
+            made = read(value) if active is not None else _located(read, value)
         except Mismatch:
             if active is None:
                 raise
-            made = read_known(value)
-            unknown = None if active is IGNORE_UNKNOWN else MessageRest(value, write(made))
+            made = _located(read_known, value)
+            if active is not IGNORE_UNKNOWN:
+                known = write(made)
+                unknown = MessageRest(value, known)
+                _located(read_known, without_dropped_names(value, known))
         if active is not None:
             active.decoded(shape, made, unknown)
         return made
 
     return Converter(encode, decode, shape=shape)
+
+
+def _located(convert: Callable[[Any], Any], value: Any) -> Any:
+    """Convert the fields of a message. An error names the first one with which that fails."""
+    try:
+        return convert(value)
+    except Mismatch as error:
+        fields = {}
+        for name, one in value.items() if isinstance(value, dict) else ():
+            step, fields[name] = f".{name:.80}", one
+            for given, problem in (({name: one}, f"with this field, {error.problem}"), (fields, _SECOND_OF_ONEOF)):
+                try:
+                    convert(given)
+                except Mismatch:
+                    raise Mismatch(problem, step) from None
+        raise
 
 
 def _sorted(value: Any) -> Any:

@@ -13,10 +13,14 @@ Result = TypeVar("Result")
 
 
 class Mismatch(ValueError):
-    """A value does not fit its annotation. The message gives its path and type, but never the value."""
+    """A value does not fit its annotation. The message gives its path and type, but never the value.
 
-    def __init__(self, problem: str, path: str = "") -> None:
+    ``raised`` is the exception of a class's own constructor, for the log.
+    """
+
+    def __init__(self, problem: str, path: str = "", raised: Exception | None = None) -> None:
         super().__init__(problem)
+        self.raised = raised
         self.problem = problem
         self.path = path
 
@@ -90,7 +94,7 @@ def within(step: str, convert: Callable[[Any], Any], value: Any) -> Any:
 def below(step: str, error: Mismatch | RecursionError) -> Mismatch:
     """Return the error of a part of a value, with ``step`` before its path."""
     if isinstance(error, Mismatch):
-        return type(error)(error.problem, step + error.path)
+        return type(error)(error.problem, step + error.path, error.raised)
     return Mismatch("the value is circular, or nested too deeply", step)
 
 

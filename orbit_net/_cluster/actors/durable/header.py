@@ -27,7 +27,8 @@ class Header(NamedTuple):
         attempt: The number of its earlier attempts.
         clock: For derived keys, the name of the caller whose clock gave ``sent``.
         origin: For a derived idempotency key, the digest of the call that has the caller's own key.
-        tags: The JSON of the arguments' tags. It is not empty if a proxy has encoded arguments that have classes.
+        tags: The JSON of the arguments' tags. It is not empty if a proxy has encoded arguments that have classes,
+            or reads the classes of union members in the result.
     """
 
     slot: str = ""

@@ -25,6 +25,7 @@ from orbit_net.errors import (
     OrbitTimeout,
     SaveFailed,
     SaveInDoubt,
+    TransactionAborted,
 )
 from orbit_net.model import Invocation
 
@@ -83,19 +84,25 @@ class DurableRef(ActorRef):
                 return given, arguments_text(method, tree)
         except Mismatch as error:
             raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
-        return given, "null" if schema.has_classes else ""
+        return given, "null" if schema.has_classes or schema.returns_members else ""
 
     async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
         host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
+        late: Header | None = None
         turn = caller if isinstance(caller, TurnContext) and not caller.over else None
         if signature is not None:
             given, tagged = self._encoded(method, given, turn)
         arguments = arguments_text(method, given)
         if turn is not None:
-            if turn.transaction is not None:
-                return await self._join(turn.transaction, method, arguments, signature, tagged)
+            if (transaction := turn.transaction_of_call()) is not None:
+                return await self._join(transaction, method, arguments, signature, tagged)
             if not self._key:
                 header = turn.derived_header(reference, method)
+        elif isinstance(caller, TurnContext) and caller.failed:  # in a task that the turn has left running
+            if caller.transaction is not None:
+                raise TransactionAborted(f"{reference}.{method} was not called, because its transaction has failed")
+            if caller.header.key and not self._key:
+                late = caller.derived_header(reference, method)
         if not self._schema.stateful or (method in self.idempotent and not self._key):
             invocation = Invocation(reference, method, arguments, signature=signature)
             if tagged:
@@ -107,6 +114,8 @@ class DurableRef(ActorRef):
         index, slot, sequence = host.take_slot(reference)
         try:
             header = Header(slot, sequence, host.now(), False, self._key)
+            if late is not None:  # the turn's caller may be using its slot again
+                header = header._replace(key=late.key, derived=True, origin=late.origin)
             if tagged:
                 header = header._replace(tags=tagged)
             return await self._retried(method, arguments, signature, header)

@@ -268,8 +268,9 @@ class DurableRunner:
             return refusal(error.reason)
         if not self.schema.stateful:
             header = Header(transaction=header.transaction)  # it has no record for receipts
+        context.scheduled = method.name if turn.background else ""
         if header.transaction or method.transactional:
-            self._begin(context, method.name if turn.background else "")
+            self.begin(context)
         now = self.host.now()
         step = decisions.replay(before, header, context.fingerprint, now)
         if step is None:
@@ -318,23 +319,27 @@ class DurableRunner:
     ) -> tuple[InvocationResult, Document]:
         """Run a method; return its result, and after a success the changed document."""
         result: InvocationResult
-        document, transaction, returned = context.document, context.transaction, False
+        document, returned = context.document, False
         try:
             value = await getattr(self._actor, method.name)(*positional, **named)
             returned = True
-            result = InvocationValue(method.result_text(value))
+            result = InvocationValue(method.result_text(value, context.header))
             document = context.finish(self._actor, may_save=may_save)
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
-            failure = None if transaction is None else transaction.failure
+            failure = None if context.transaction is None else context.transaction.failure
             if not (is_declared(error) or (failure is not None and failure.platform == CONFLICT)):
-                _log.error("actor method %s.%s failed", self.reference, method.name, exc_info=True)
+                cause = error.raised if isinstance(error, Mismatch) else None
+                _log.error("actor method %s.%s failed", self.reference, method.name, exc_info=cause or error)
             if returned and isinstance(error, Mismatch):
                 result = refusal(f"nothing was saved, because {method.name} left an invalid {error}")
             else:
                 result = failure_of("the invocation", error)
         context.end()
-        return result if transaction is None else transaction.verdict(result), document
+        if context.transaction is not None:
+            result = context.transaction.verdict(result)
+        context.failed = type(result) is not InvocationValue
+        return result, document
 
     async def _commit(self, context: TurnContext, document: Document | None) -> InvocationFailure | None:
         """Save a successful turn and start its timers, or return why that failed."""
@@ -379,10 +384,11 @@ class DurableRunner:
 
     # --- transactions ----------------------------------------------------------------------------
 
-    def _begin(self, context: TurnContext, scheduled: str) -> None:
-        """Join the caller's transaction, or start one. ``scheduled`` is the method of a timer or reminder."""
+    def begin(self, context: TurnContext) -> Transaction:
+        """Make a turn join its caller's transaction, or start one."""
         name = context.header.transaction or self.host.new_id()
-        context.transaction = self._locks.begin(context.header, name, self.host.now(), scheduled)
+        context.transaction = self._locks.begin(context.header, name, self.host.now(), context.scheduled or "")
+        return context.transaction
 
     async def _join(self, context: TurnContext, document: Document | None, result: InvocationValue) -> InvocationValue:
         """Keep a participant's changes under its lock, and hand its write to the caller."""
@@ -476,8 +482,9 @@ class DurableRunner:
             return refusal(f"it does not fit the class: {error}")
         except Exception as error:  # noqa: BLE001 - from the code of an argument's class
             return failure_of("converting the arguments", error)
+        context.scheduled = method.name
         if method.transactional:
-            self._begin(context, method.name)
+            self.begin(context)
         # max_turn cancels only the method, and the turn goes on to postpone the reminder.
         called = await self._activation.confine(partial(self._call, context, method, positional, named))
         if isinstance(called, InvocationFailure):

@@ -13,12 +13,15 @@ from orbit_net._cluster.actors.actor_type import REENTRANT, MethodParameters, is
 from orbit_net._cluster.actors.durable.classes import is_message
 from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
 from orbit_net._cluster.actors.durable.state import StateCodec
+from orbit_net._cluster.actors.durable.tags import inlined
+from orbit_net._cluster.actors.durable.unions import FOR_OLD_PROXY
 from orbit_net._cluster.actors.durable.values import Converters, hints_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from orbit_net._cluster.actors.durable.header import Header
     from orbit_net._cluster.actors.durable.state import StoredState
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
@@ -64,11 +67,20 @@ class MethodSchema:
         self.has_defaults = bool(self._defaults)
         self.has_classes = strict.has_classes
         """Whether an argument has a class, which may gain fields."""
-        self._encode_result, self._decode_result, self._plain_result, _ = converter("return")
+        results = Converters()
+        self._encode_result, self._decode_result, self._plain_result, _ = converter("return", results)
+        self.returns_members = results.has_tagged_classes
+        """Whether the result may have a class in a union."""
 
-    def result_text(self, value: Any) -> str:
-        """Return the JSON of a result."""
-        return write_json(value if type(value) is self._plain_result else within("result", self._encode_result, value))
+    def result_text(self, value: Any, header: Header) -> str:
+        """Return the JSON of a result. A proxy that has sent tags gets the class of each union member by name."""
+        if type(value) is self._plain_result:
+            return write_json(value)
+        if self.returns_members and header.tags:
+            return write_json(inlined(within("result", self._encode_result, value)))
+        if self.returns_members and (header.slot or header.transaction):
+            return write_json(visiting(FOR_OLD_PROXY, within, "result", self._encode_result, value))
+        return write_json(within("result", self._encode_result, value))
 
     def decode_result(self, value: Any) -> Any:
         """Convert the JSON of a result. A newer node may return more fields, which are ignored."""
@@ -181,5 +193,5 @@ def is_durable(actor_class: type) -> bool:
     """Return whether a class needs a state store: it is an :class:`Actor` with state or with transactions."""
     return is_typed(actor_class) and (
         state_type_of(actor_class) is not None
-        or any(getattr(getattr(actor_class, name, None), TRANSACTIONAL, False) for name in dir(actor_class))
+        or any(getattr(one, TRANSACTIONAL, False) for base in actor_class.__mro__ for one in vars(base).values())
     )

@@ -26,6 +26,10 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _ESCAPED_PAIR: Final = re.compile(r"(?<!\\)(?:\\\\)*\\ud[89ab]..\\ud[c-f]")
+_SAMPLES: Final = 32
+"""Default values that must be equal to count as constant. A random choice often gives the same one twice."""
+_SAMPLED: Final = 1 << 18
+"""Characters of stored state that may be converted for that."""
 _MAX_REPORTED: Final = 256
 """Maximum unknown fields and attributes that are logged per actor class."""
 
@@ -86,6 +90,8 @@ class StateCodec:
         self._may_be_deep = converters.is_unbounded
         self.has_constructors = converters.has_constructors
         self._default = self._write_new(kind())
+        self._generates = any(self._write_new(kind()) != self._default for _ in range(_SAMPLES))
+        """Whether two default states have ever differed."""
         self._reported: set[str] = set()
 
     def write(self, state: Any, unknown: UnknownFields | None = None, original: Any = None) -> StoredState:
@@ -115,8 +121,9 @@ class StateCodec:
     def default(self) -> StoredState:
         """Return the state of an actor that has none stored."""
         text, tree, _ = self._write_new(self._kind())
-        is_constant = text == self._default.text and tree == self._default.tags
-        return StoredState(text, tree, Defaults.CONSTANT if is_constant else Defaults.GENERATED)
+        if text != self._default.text or tree != self._default.tags:
+            self._generates = True
+        return StoredState(text, tree, Defaults.GENERATED if self._generates else Defaults.CONSTANT)
 
     def completed(self, data: Any) -> StoredState:
         """Return the JSON value of a record as the class would write it: checked, tagged and with all defaults."""
@@ -127,7 +134,9 @@ class StateCodec:
             is_complete = False
         if is_complete:
             return stored
-        return stored._replace(defaults=Defaults.CONSTANT if stored == self._rewritten(data) else Defaults.GENERATED)
+        samples = min(_SAMPLES, 1 + _SAMPLED // len(stored.text)) if self._generates else 1
+        is_constant = all(stored == self._rewritten(data) for _ in range(samples))
+        return stored._replace(defaults=Defaults.CONSTANT if is_constant else Defaults.GENERATED)
 
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()

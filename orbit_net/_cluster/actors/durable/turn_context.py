@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
 from math import ceil
@@ -17,10 +18,11 @@ from orbit_net._cluster.actors.durable.reminders import Reminder
 from orbit_net._cluster.actors.durable.state import WorkingState, stored_json
 from orbit_net._cluster.actors.durable.tags import tags_of, with_tags
 from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
+from orbit_net._cluster.actors.failure import failure_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._cluster.actors.chain import WaitingTurn
     from orbit_net._cluster.actors.durable.host import Host
@@ -44,11 +46,27 @@ class Owner(Protocol):
     def deactivate(self) -> None:
         """End the activation after the running turn."""
 
+    def begin(self, context: TurnContext) -> Transaction:
+        """Make a turn join its caller's transaction, or start one."""
+
 
 class TurnContext(WaitChain):
     """A turn works on its own state object, so dropping the context undoes the turn."""
 
-    __slots__ = ("_calls", "_state", "document", "effects", "fingerprint", "header", "owner", "transaction", "unknown")
+    __slots__ = (
+        "_atomic",
+        "_calls",
+        "_state",
+        "document",
+        "effects",
+        "failed",
+        "fingerprint",
+        "header",
+        "owner",
+        "scheduled",
+        "transaction",
+        "unknown",
+    )
 
     def __init__(
         self,
@@ -66,9 +84,13 @@ class TurnContext(WaitChain):
         self.fingerprint: Fingerprint | None = None
         """That of a call with an idempotency key."""
         self.transaction: Transaction | None = None
+        self.scheduled: str | None = None
+        """The method of a timer or reminder, or empty for a call. None where no transaction can start."""
+        self.failed = False
         self.effects: list[Callable[[], None]] = []
         """Run once the turn is saved."""
         self.unknown: UnknownFields | None = None
+        self._atomic = 0
         self._state: WorkingState | None = None
         self._calls: dict[tuple[AddressableReference, str], int] | None = None
 
@@ -77,6 +99,31 @@ class TurnContext(WaitChain):
         self.over, self.asked = True, ()
         if self._state is not None:
             self._state.close()
+
+    @contextmanager
+    def atomically(self) -> Iterator[None]:
+        """Run a transactional method that the turn has called directly. Its failure aborts a transaction it began."""
+        self._atomic += 1
+        try:
+            yield
+        except BaseException as error:
+            if self.transaction is not None:
+                reason = failure_of("its transactional method", error).description
+                self.transaction.fail(f"the transaction was aborted: {reason}", retry=False)
+            raise
+        finally:
+            self._atomic -= 1
+
+    def transaction_of_call(self) -> Transaction | None:
+        """Return the transaction that a call of another actor joins, if any. Raises :class:`ConfigurationError`."""
+        if self.transaction is None and self._atomic:
+            if self.scheduled is None:
+                raise ConfigurationError(
+                    "a @transactional method cannot call other actors from a hook or a @reentrant method; "
+                    "start it with a timer"
+                )
+            return self.owner.begin(self)
+        return self.transaction
 
     def arguments(
         self, method: MethodSchema, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""

@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.durable.classes import renamed
-from orbit_net._cluster.actors.durable.conversion import IGNORE_UNKNOWN, Mismatch, unexpected, visiting, visitor
+from orbit_net._cluster.actors.durable.conversion import (
+    IGNORE_UNKNOWN,
+    Mismatch,
+    Visitor,
+    unexpected,
+    visiting,
+    visitor,
+)
 from orbit_net._cluster.actors.durable.tags import INLINE, is_reshaped, tag_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._cluster.actors.durable.conversion import Converter, Shape
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+FOR_OLD_PROXY: Final = Visitor()
+"""Encodes a result for a proxy of 0.2.0, which reads it as the first member that fits, whatever other fields it has."""
 
 
 class Ambiguous(Mismatch):
@@ -31,6 +44,7 @@ class UnionConverter:
         counts = Counter(shape.name for _, shape in classes)
         self._by_kind = {shape.kind: one for one, shape in classes}
         self._by_name = {shape.name: one for one, shape in classes if counts[shape.name] == 1}
+        self._has_warned = not stored
         self._contested = {shape.kind for one, shape in classes if any(_may_read(other, one) for other in members)}
         """The classes whose JSON might be taken for another member's."""
 
@@ -39,6 +53,11 @@ class UnionConverter:
         member = self._by_kind.get(type(value))
         written = self._encode_first(value) if member is None else member.encode(value)
         shape = None if member is None else member.shape
+        if member is not None and visitor.get() is FOR_OLD_PROXY:
+            fits = self._fits(_untagged(written))
+            if fits and fits[0][0] is not member:
+                raise self._misread(value)
+            return written
         if shape is None or shape.name not in self._by_name or tag_of(written) is None:
             if not self._reads_as(written if self._stored else _untagged(written), value):
                 raise self._misread(value)
@@ -90,6 +109,10 @@ class UnionConverter:
         try:
             if fits:
                 member, decoded = self._best(fits, value)
+                if len(fits) > 1 and not self._has_warned and fits[1][0].shape is not None:
+                    self._has_warned = True
+                    text = "a stored value without a class name fits several members of %s, and is read as %s"
+                    _log.warning(text, self._names, type(decoded).__name__)
                 if visitor.get() is None:
                     return decoded
         except Ambiguous:

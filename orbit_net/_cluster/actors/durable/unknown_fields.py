@@ -169,6 +169,26 @@ class MessageRest:
                     rest.restore(written[old])
 
 
+def without_dropped_names(stored: Any, known: Any) -> Any:
+    """Return a message's JSON in which each string that parsing has dropped is replaced by an invalid value.
+
+    Parsing drops unknown enum values like unknown fields. With this it fails for the first, and ignores the second.
+    """
+    if isinstance(stored, list) and isinstance(known, list):
+        return list(map(without_dropped_names, stored, known))
+    if not (isinstance(stored, dict) and isinstance(known, dict)):
+        return stored
+    kept = {_spelling(name): one for name, one in known.items()}
+
+    def replaced(name: str, one: Any) -> Any:
+        if _spelling(name) in kept:
+            return without_dropped_names(one, kept[_spelling(name)])
+        names = one.values() if isinstance(one, dict) else one if isinstance(one, list) else [one]
+        return [[None]] if any(isinstance(part, str) and part.isidentifier() for part in names) else one
+
+    return {name: replaced(name, one) for name, one in stored.items()}
+
+
 def _spelling(name: str) -> str:
     """Return what the two spellings of a field's name in ProtoJSON have in common."""
     return name.replace("_", "").lower()

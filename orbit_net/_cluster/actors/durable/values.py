@@ -8,6 +8,8 @@ from __future__ import annotations
 import collections.abc
 import dataclasses
 from collections import defaultdict, deque
+from datetime import time
+from decimal import Decimal
 from enum import Enum
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
@@ -33,7 +35,7 @@ from orbit_net._cluster.actors.durable.conversion import (
     within,
 )
 from orbit_net._cluster.actors.durable.scalars import SCALARS, STORED_SCALARS
-from orbit_net._cluster.actors.durable.tags import tagged
+from orbit_net._cluster.actors.durable.tags import tag_of, tagged
 from orbit_net._cluster.actors.durable.unions import UnionConverter
 from orbit_net.errors import ConfigurationError
 
@@ -74,6 +76,8 @@ class Converters:
         self._scalars = STORED_SCALARS if stored else SCALARS
         self._classes: dict[type, Converter] = {}
         self._unfinished: set[type] = set()
+        self.has_tagged_classes = False
+        """Whether any annotation so far had a class in a union."""
         self.is_unbounded = False
         """Whether the nesting of a value is not limited by the annotations so far."""
 
@@ -117,6 +121,7 @@ class Converters:
             self._unfinished.add(origin)
             known[origin] = self._class(origin)
             self._unfinished.remove(origin)
+        self.has_tagged_classes |= in_union and known[origin].shape is not None
         return _tagging(known[origin]) if in_union else known[origin]
 
     def _class(self, kind: Any) -> Converter:
@@ -141,6 +146,9 @@ class Converters:
 
     def _union(self, members: tuple[Any, ...], *, in_union: bool) -> Converter:
         kinds = [member for member in members if member is not NoneType]
+        if self._stored and int in kinds:  # a float or Decimal before it would take its values
+            first = next(index for index, kind in enumerate(kinds) if kind in (int, float, Decimal))
+            kinds.insert(first, kinds.pop(kinds.index(int)))
         others = [self.of(kind, in_union=in_union or len(kinds) > 1) for kind in kinds]
         encode, decode, plain, _ = others[0]
         if len(others) > 1:
@@ -268,6 +276,8 @@ def _mapping(key: Converter, item: Converter) -> Converter:
             text = str.__str__(written) if isinstance(written, str) else write_json(written)
         except ValueError as error:
             raise Mismatch(str(error)) from None
+        if isinstance(value, time) and tag_of(written) is not None:
+            raise Mismatch("the time would lose its time zone as a key")
         if text is not value and read_key(text) != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         return text

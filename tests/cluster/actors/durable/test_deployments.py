@@ -9,6 +9,8 @@ import anyio
 import betterproto2
 import pytest
 
+from orbit_net._cluster.actors.durable.header import Header
+from orbit_net._cluster.actors.durable.schema import Schema
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.scripted_actors import run, scripted
@@ -328,3 +330,70 @@ async def test_renamed_union_member_keeps_its_values(deploy):
 def test_stored_as_without_a_name_is_rejected():
     with pytest.raises(ConfigurationError, match="former name"):
         stored_as(Savings)
+
+
+def payment(*values):
+    """Return a message class with an enum of these values, an int32 and a oneof."""
+    members = {name: number for number, name in enumerate(values)}
+    kind = new_class(
+        "Kind", (betterproto2.Enum,), exec_body=lambda body: [body.__setitem__(*one) for one in members.items()]
+    )
+    text = {"optional": True, "group": "method"}
+    fields = [
+        ("kind", kind, betterproto2.field(1, betterproto2.TYPE_ENUM, default_factory=lambda: kind(0))),
+        ("count", int, betterproto2.field(2, betterproto2.TYPE_INT32)),
+        ("card", str | None, betterproto2.field(3, betterproto2.TYPE_STRING, **text)),
+        ("iban", str | None, betterproto2.field(4, betterproto2.TYPE_STRING, **text)),
+    ]
+    return make_dataclass("Payment", fields, bases=(betterproto2.Message,), eq=False, repr=False), kind
+
+
+async def test_old_code_rejects_a_new_value_of_a_protobuf_enum(deploy):
+    (new, kind), (old, _) = payment("NONE", "GIFT"), payment("NONE")
+    await run(await deploy(scripted(new)), lambda self: setattr(self.state, "kind", kind(1)))
+    with pytest.raises(InvocationFailed, match=r"state\.kind: with this field"):
+        await run(await deploy(scripted(old)), lambda self: self.state.kind)
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [({"count": 2**40}, "count: with this field"), ({"card": "a", "iban": "b"}, "iban: another field")],
+)
+async def test_invalid_protobuf_state_names_its_field(deploy, fields, error):
+    with pytest.raises(InvocationFailed, match=rf"state\.{error}"):
+        await run(await deploy(scripted(payment("NONE")[0])), lambda self: vars(self.state).update(fields))
+
+
+def echoing(entry):
+    async def echo(self, entries: list[entry]) -> list[entry]:
+        return entries
+
+    return holder(int, echo=echo)
+
+
+@pytest.mark.parametrize("node_is_new", [False, True])
+async def test_result_keeps_its_class_between_versions_and_in_a_receipt(actor_cluster, store, node_is_new):
+    versions = [(Charge, Refund), (NewCharge, NewRefund)]
+    charge, refund = versions[not node_is_new]
+    caller = echoing(charge | refund)
+    for one, other in (versions[node_is_new], (charge, refund)):
+        cluster = await actor_cluster(echoing(one | other), store=store)
+        entries = [charge(1), refund(2, "broken")]
+        results = await cluster.actor(caller, idempotency_key="k" * (not node_is_new) or None).echo(entries)
+        assert results == entries
+
+
+def test_result_that_a_proxy_of_0_2_would_misread_is_rejected():
+    method, old_proxy = Schema.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
+    assert method.result_text([Charge(1)], old_proxy) == '[{"amount":1}]'
+    assert method.result_text([Refund(2, "")], Header()) == '[{"amount":2,"reason":""}]'
+    with pytest.raises(ValueError, match="would be read as another member"):
+        method.result_text([Refund(2, "")], old_proxy)
+
+
+async def test_value_without_a_class_name_that_fits_two_members_is_logged(deploy, caplog):
+    await put(await deploy(holder(Charge)), Charge(1))
+    assert await get(
+        await deploy(holder(Charge | make_dataclass("Fee", [("amount", int), ("why", str, "")])))
+    ) == Charge(1)
+    assert "fits several members of Charge | Fee | NoneType, and is read as Charge" in caplog.text

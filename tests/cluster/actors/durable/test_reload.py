@@ -4,7 +4,9 @@ import json
 import threading
 from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import datetime, time, timedelta, tzinfo
+from decimal import Decimal
 from functools import cached_property
+from random import Random
 from typing import Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -43,8 +45,9 @@ def fail():
 
 
 async def test_failed_turn_leaves_nothing_through_a_kept_reference_or_a_shared_object(actor_cluster, caplog):
-    cluster, shared = await actor_cluster(Users), ["read"]
-    ann, bob = cluster.actor(Users, "ann"), cluster.actor(Users, "bob")
+    kind = type("Users", (Users,), {})  # the warning is logged once for each class
+    cluster, shared = await actor_cluster(kind), ["read"]
+    ann, bob = cluster.actor(kind, "ann"), cluster.actor(kind, "bob")
     for user in (ann, bob):
         await run(user, lambda self: setattr(self.state, "roles", shared))
     for reach in (lambda self: self.roles, lambda self: self.state.roles, lambda self: shared):
@@ -279,3 +282,43 @@ async def test_state_may_have_512_kib_of_utf8(actor_cluster):
     assert json.loads(store.records["Box"].data.decode())["state"]["value"] == "é" * 262_100
     with pytest.raises(InvocationFailed, match=r"take 5244\d\d bytes; the limit is 524288"):
         await run(actor, lambda self: setattr(self.state, "value", "é" * 262_200))
+
+
+async def test_default_that_is_often_the_same_is_saved_by_a_read(actor_cluster):
+    random = Random(1)
+    kind = scripted(make_dataclass("Trial", [("group", str, field(default_factory=lambda: random.choice("AB")))]))
+    cluster = await actor_cluster(kind)
+
+    async def groups():
+        return [await run(cluster.actor(kind, key), lambda self: self.state.group) for key in range(20)]
+
+    first = await groups()
+    await cluster.restart()
+    assert await groups() == first
+
+
+@pytest.mark.parametrize("number", [1, Decimal(1), 1.0], ids=repr)
+async def test_number_keeps_its_member_of_a_union(actor_cluster, number):
+    kind = scripted(make_dataclass("Sum", [("total", (float if type(number) is float else Decimal) | int, 0)]))
+    actor = (await actor_cluster(kind)).actor(kind)
+    await run(actor, lambda self: setattr(self.state, "total", number))
+    assert await run(actor, lambda self: type(self.state.total)) is type(number)
+
+
+async def test_time_with_a_zone_is_rejected_as_a_key(actor_cluster):
+    kind = scripted(make_dataclass("Hours", [("open", dict[time, int], field(default_factory=dict))]))
+    with pytest.raises(InvocationFailed, match=r"state.open\[key\]: the time would lose its time zone"):
+        await run(
+            (await actor_cluster(kind)).actor(kind), lambda self: self.state.open.update({time(9, tzinfo=PARIS): 1})
+        )
+
+
+async def test_error_of_a_constructor_is_in_the_log_and_not_in_the_response(actor_cluster, caplog):
+    def check(self):
+        if self.cents < 0:
+            raise ValueError("negative " + "price")
+
+    kind = scripted(make_dataclass("Price", [("cents", int, 0)], namespace={"__post_init__": check}))
+    with pytest.raises(InvocationFailed, match=r"Price\(\) raised ValueError$"):
+        await run((await actor_cluster(kind)).actor(kind), lambda self: setattr(self.state, "cents", -1))
+    assert "negative price" in caplog.text

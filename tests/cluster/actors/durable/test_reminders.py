@@ -255,3 +255,17 @@ def test_clock_that_is_wrongly_set_back_does_not_make_a_reminder_fire_early():
     assert in_1970.next_attempt <= 1_000 + month
     assert in_1970.corrected(2_000) is in_1970
     assert in_1970.corrected(now + 1) == reminder
+
+
+async def test_reminder_may_be_overdue_and_have_a_mangled_name(actor_cluster):
+    class Late(Wallet):
+        async def start(self) -> None:
+            self.set_reminder("late", self.__pay, after=timedelta(seconds=-1))
+
+        async def __pay(self) -> None:
+            self.state.balance += 1
+
+    late = (await actor_cluster(Late)).actor(Late)
+    await late.start()
+    await anyio.sleep(2)
+    assert await late.balance() == 1

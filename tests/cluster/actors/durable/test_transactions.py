@@ -1,5 +1,6 @@
 """Transactions across durable actors."""
 
+from contextlib import suppress
 from decimal import Decimal
 
 import anyio
@@ -9,7 +10,7 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.actors.durable.header import Header
 from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown
-from orbit_net.actors import Actor, transactional
+from orbit_net.actors import Actor, reentrant, transactional
 from orbit_net.errors import InvocationFailed, OrbitTimeout, SaveFailed, SaveInDoubt, TransactionAborted
 from orbit_net.model import AddressableReference, Invocation, NodeCapabilities, NodeInfo, key_of
 from orbit_net.security import ClusterSecurity
@@ -227,3 +228,76 @@ async def test_participant_without_state_starts_its_timer_only_on_commit(actor_c
     await anyio.sleep(1.5)
     assert await cluster.actor(Bell).count() == 1
     assert [[write.actor for write in writes] for writes in store.commits] == [["Wallet/ann"]] * pay
+
+
+class Payer(Wallet):
+    tasks = None
+    is_down = False
+
+    @transactional
+    async def give(self, amount: int) -> None:
+        if amount < 0:
+            raise InvocationFailed("negative")
+        self.state.balance -= amount
+        await self.actor(Wallet, "bob").deposit(Decimal(amount))
+        if self.state.balance < 0:
+            raise InvocationFailed("overdrawn")
+
+    async def check_out(self, amount: int, *, catch: bool = False) -> None:
+        with suppress(*[InvocationFailed] * catch):
+            await self.give(amount)
+
+    @reentrant
+    async def peek(self) -> None:
+        await self.give(0)
+
+    async def leave_task(self) -> None:
+        async def deposit():
+            await anyio.sleep(1)
+            with suppress(TransactionAborted):
+                await self.actor(Wallet, "bob").deposit(ONE)
+
+        if Payer.is_down:  # as asyncio.gather does when another of its tasks fails
+            self.tasks.start_soon(deposit)
+            raise InvocationFailed("try later")
+        await deposit()
+
+    @transactional
+    async def leave_task_atomically(self) -> None:
+        await self.leave_task()
+
+
+@pytest.fixture
+async def payers(actor_cluster):
+    cluster = await actor_cluster(Payer, Wallet)
+    for name in ("ann", "cy"):
+        await cluster.actor(Payer, name).deposit(Decimal(10))
+    return cluster
+
+
+async def test_transactional_method_is_atomic_when_its_own_actor_calls_it(payers):
+    ann, bob = payers.actor(Payer, "ann"), payers.actor(Wallet, "bob")
+    with pytest.raises(InvocationFailed, match="overdrawn"):
+        await ann.check_out(11)
+    with pytest.raises(TransactionAborted, match="overdrawn"):
+        await ann.check_out(11, catch=True)
+    await ann.check_out(-1, catch=True)  # it had called nobody
+    with pytest.raises(InvocationFailed, match="ConfigurationError"):
+        await ann.peek()
+    assert [await ann.balance(), await bob.balance()] == [10, 0]
+    await gather(lambda name: payers.actor(Payer, name).check_out(2), [("ann",), ("cy",)] * 3)
+    assert [await ann.balance(), await bob.balance()] == [4, 12]
+
+
+@pytest.mark.parametrize("method", ["leave_task", "leave_task_atomically"])
+async def test_task_that_outlives_a_failed_turn_does_not_apply_its_call_twice(payers, monkeypatch, method):
+    call = getattr(payers.actor(Payer, "ann", idempotency_key="k"), method)
+    async with anyio.create_task_group() as tasks:
+        monkeypatch.setattr(Payer, "tasks", tasks)
+        monkeypatch.setattr(Payer, "is_down", True)
+        with pytest.raises(InvocationFailed, match="try later"):
+            await call()
+        await anyio.sleep(2)
+        monkeypatch.setattr(Payer, "is_down", False)
+        await call()
+    assert await payers.actor(Wallet, "bob").balance() == 1
