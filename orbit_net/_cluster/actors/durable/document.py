@@ -1,4 +1,4 @@
-"""The stored form of an actor: its ID, and one JSON document with its state, reminders and receipts. No I/O.
+"""The stored form of an actor: one JSON document with its state, reminders and receipts. No I/O.
 
 docs/cluster/durable-actors.md describes the format. All times are milliseconds since the epoch.
 """
@@ -8,14 +8,12 @@ from __future__ import annotations
 from contextlib import contextmanager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from urllib.parse import quote, unquote
 
 from orbit_net._base.strict_json import read_json, write_unicode_json
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.receipts import Receipts, read_receipts
 from orbit_net._cluster.actors.durable.reminders import Reminder, read_reminders
 from orbit_net._cluster.actors.durable.tags import with_tags
-from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -27,27 +25,6 @@ FORMAT: Final = 1
 """A reader of this format ignores the fields that it does not know, so optional ones can be added."""
 ARCHIVED: Final = 2
 """Format 1, but most receipts are in a second record: see :mod:`archive`."""
-
-
-def id_of(reference: AddressableReference) -> str:
-    """Return an actor's ID in the store: ``Type/text``, ``Type/#64-bit``, ``Type/##32-bit``, or ``Type``."""
-    name, key = _quoted(reference.addressable_type), reference.key
-    if isinstance(key, StringKey):
-        return f"{name}/{_quoted(key.key)}"
-    return name if isinstance(key, NoKey) else f"{name}/{'#' if isinstance(key, Int64Key) else '##'}{key.key}"
-
-
-def reference_of(actor: str) -> AddressableReference:
-    """Invert :func:`id_of`. Raises :class:`ValueError`."""
-    quoted, slash, key = actor.partition("/")
-    name = unquote(quoted, errors="surrogatepass")
-    if key.startswith("#"):
-        return AddressableReference(name, (Int32Key if key.startswith("##") else Int64Key)(int(key.lstrip("#"))))
-    return AddressableReference(name, StringKey(unquote(key, errors="surrogatepass")) if slash else NoKey())
-
-
-def _quoted(text: str) -> str:
-    return quote(text, safe="@:+=,", errors="surrogatepass")
 
 
 class Document(NamedTuple):

@@ -15,11 +15,11 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
-from orbit_net._cluster.actors.durable.document import reference_of
 from orbit_net._cluster.actors.durable.poller import ReminderPoller
 from orbit_net._cluster.actors.durable.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.reference import Sender
 from orbit_net._cluster.model.message import RELEASE, DurableInvocation
+from orbit_net._cluster.state.ids import reference_of
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:

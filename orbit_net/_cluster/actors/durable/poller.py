@@ -11,9 +11,9 @@ import anyio
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.actors.durable.clock_mark import BEYOND, is_stranded, read_mark, write_mark
-from orbit_net._cluster.actors.durable.document import reference_of
 from orbit_net._cluster.actors.durable.reminders import CLOCK_STEP
 from orbit_net._cluster.model.message import REMIND
+from orbit_net._cluster.state.ids import reference_of
 from orbit_net._cluster.state.store import Due
 from orbit_net.errors import OrbitError
 from orbit_net.model import Invocation, NodeStatus

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.durable.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._cluster.actors.durable.conversion import Mismatch
-from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, id_of, parse_record, read_document
+from orbit_net._cluster.actors.durable.document import ARCHIVED, Snapshot, parse_record, read_document
 from orbit_net._cluster.actors.durable.state import COMPLETE
 from orbit_net._cluster.actors.durable.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
+from orbit_net._cluster.state.ids import id_of
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced, Write
 from orbit_net.errors import OrbitError
 from orbit_net.model import Failure

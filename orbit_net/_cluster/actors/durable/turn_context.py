@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.actors.chain import WaitChain
 from orbit_net._cluster.actors.durable.conversion import Mismatch, visiting
-from orbit_net._cluster.actors.durable.document import Document, id_of
+from orbit_net._cluster.actors.durable.document import Document
 from orbit_net._cluster.actors.durable.fingerprint import Fingerprint
 from orbit_net._cluster.actors.durable.header import NO_HEADER, Header
 from orbit_net._cluster.actors.durable.reminders import Reminder
@@ -19,6 +19,7 @@ from orbit_net._cluster.actors.durable.state import WorkingState, stored_json
 from orbit_net._cluster.actors.durable.tags import tags_of, with_tags
 from orbit_net._cluster.actors.durable.unknown_fields import UnknownFields
 from orbit_net._cluster.actors.failure import failure_of
+from orbit_net._cluster.state.ids import id_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

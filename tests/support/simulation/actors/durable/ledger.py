@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from orbit_net._cluster.actors.durable.document import reference_of
+from orbit_net._cluster.state.ids import reference_of
 from support.simulation.broken import Broken
 
 __all__ = ["Ledger"]
