@@ -21,6 +21,7 @@ from urllib.parse import quote
 
 import anyio
 
+from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.client import end_of, revision_of
 from orbit_net._cluster.state.backend import FORMAT, PAGE, check_format, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record
@@ -58,6 +59,10 @@ _NOT_PROPOSED: Final = re.compile("etcdserver: (no leader|leader changed|too man
 _NO_SPACE: Final = "database space exceeded"
 _LISTED: Final = 20_000
 """Keys per response. Of the greatest length, they still fit 64 MiB."""
+_SPAN: Final = 4_000
+"""Keys in the range that a long scan reads its pages from."""
+_SCANS: Final = 64
+"""Concurrent scans whose ranges are cached."""
 
 
 class StateKeys:
@@ -143,6 +148,8 @@ class EtcdBackend:
         self._new_client = new_client
         self._opening = anyio.Lock()
         self._opened: EtcdClient | None = None
+        self._scans: BoundedDict[str, bytes] = BoundedDict(_SCANS)
+        """By the last ID that a long scan has read, the end of its range; empty if it needs a new one."""
 
     @property
     def _client(self) -> EtcdClient:
@@ -283,10 +290,25 @@ class EtcdBackend:
         return entries
 
     async def scan(self, after: str, limit: int) -> Sequence[Record]:
-        """Return the next records in the order of their IDs."""
-        start = self._keys.actors + after.encode() + b"\0"
-        answer = await self._range(RangeRequest(key=start, range_end=end_of(self._keys.actors), limit=limit))
-        return [self._keys.record(pair) for pair in answer.kvs]
+        """Return the next records in the order of their IDs.
+
+        etcd takes time for all keys of a range, whatever its limit. So that a long scan is not quadratic, it reads from
+        a range that ends some thousand keys ahead.
+        """
+        start, last = self._keys.actors + after.encode() + b"\0", end_of(self._keys.actors)
+        end = self._scans.pop(after, last)
+        if not end:
+            ahead = await self._range(RangeRequest(key=start, range_end=last, limit=_SPAN, keys_only=True))
+            end = ahead.kvs[-1].key + b"\0" if ahead.more else last
+        answer = await self._range(RangeRequest(key=start, range_end=end, limit=limit))
+        if not answer.kvs and end != last:  # its keys were removed meanwhile
+            return await self.scan(after, limit)
+        records = [self._keys.record(pair) for pair in answer.kvs]
+        if end != last:
+            self._scans[records[-1].actor] = end if answer.more else b""
+        elif answer.count > 2 * _SPAN and limit > 1:  # a skip scan reads one record at a time
+            self._scans[records[-1].actor] = b""
+        return records
 
     async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
         """Yield all records at one revision. It fails if that revision is compacted meanwhile."""
