@@ -51,6 +51,8 @@ def with_archive(stored: dict[str, Any], archive: Record | None) -> dict[str, An
 def state_size(data: bytes) -> int:
     """Return the bytes of a record's state and reminders. Raises :class:`Mismatch`."""
     stored = parse_record(data)
+    for reminder in stored.get("reminders", {}).values():
+        reminder.pop("error", None)  # the runtime's, so it must not take an actor over its limit
     return sum(size_of(write_unicode_json(stored[name])) for name in ("state", "reminders") if name in stored)
 
 

@@ -28,6 +28,7 @@ class Reminder(NamedTuple):
         retry: The time of the next attempt, if that is not ``due``.
         since: The time on the clock from which ``due`` or ``retry`` was computed; None for a fixed time.
         tags: The tags of the arguments.
+        error: The reason of the last failed attempt since ``due``, as a caller would get it, or None.
     """
 
     method: str
@@ -38,6 +39,7 @@ class Reminder(NamedTuple):
     retry: int | None = None
     since: int | None = None
     tags: Any = None
+    error: str | None = None
 
     @property
     def next_attempt(self) -> int:
@@ -53,7 +55,7 @@ class Reminder(NamedTuple):
         if self.every is None:
             return None
         due = self.due + ((now - self.due) // self.every + 1) * self.every
-        return self._replace(due=due, failures=0, retry=None, since=now)
+        return self._replace(due=due, failures=0, retry=None, since=now, error=None)
 
     def backoff(self) -> float:
         """Return the seconds until the attempt after a failure."""
@@ -82,7 +84,7 @@ class Reminder(NamedTuple):
         return self
 
 
-_OPTIONAL: Final = ("since", "tags")
+_OPTIONAL: Final = ("since", "tags", "error")
 _read: Final = Converters().of(Reminder).decode
 
 
