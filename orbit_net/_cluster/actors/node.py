@@ -30,6 +30,7 @@ from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.route import Deliver, Forward, Refuse, route
 from orbit_net._cluster.actors.settings import LinkSettings, secured
 from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._cluster.state.listing import KeyIterator, list_ids
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
@@ -41,7 +42,8 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from uuid import UUID
 
     from anyio.abc import ByteStream
 
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.directory import Directory
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import Key, NodeId
+    from orbit_net.model import Int32Key, Key, NodeId
     from orbit_net.security import ClusterSecurity
 
 
@@ -196,7 +198,7 @@ class ActorNode(Openable):
     def ref(
         self,
         actor_type: type | str,
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotent: Sequence[str] = (),
@@ -206,7 +208,7 @@ class ActorNode(Openable):
 
         Args:
             actor_type: The actor's type name or class. With a class, its :func:`idempotent` methods are retried.
-            key: The actor's key.
+            key: The actor's key. A UUID is the same key as its string.
             timeout: The limit for each invocation. The default is ``LinkSettings.timeout``.
             idempotent: Further methods that may be retried after a lost connection.
             via: Nodes to route the invocations through, in order.
@@ -225,14 +227,16 @@ class ActorNode(Openable):
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
         return self._durable().ref(typed, reference, timeout, methods, tuple(via))
 
-    def proxy(self, actor_class: type[Actor], key: Key | str | int | None = None, *, timeout: Timeout = None) -> Actor:
+    def proxy(
+        self, actor_class: type[Actor], key: Key | str | int | UUID | None = None, *, timeout: Timeout = None
+    ) -> Actor:
         """Return a typed proxy whose methods invoke the actor on whichever node hosts it."""
         return cast("Actor", ActorProxy(actor_class, self.ref(actor_class, key, timeout=timeout)))
 
     def actor(
         self,
         actor_class: type[Actor],
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotency_key: str | None = None,
@@ -249,6 +253,21 @@ class ActorNode(Openable):
         ref = cast("DurableRef", self.ref(actor_class, key, timeout=timeout))
         ref.use_key(idempotency_key)
         return cast("Actor", ActorProxy(actor_class, ref))
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the actors of a type that have state or reminders, without activating them.
+
+        The store is read a page at a time, so an actor that is created or deleted meanwhile may or may not appear. Each
+        key can be passed to :meth:`actor`. Iterating raises :class:`StorageError` if a read fails, and can then go on.
+
+        Args:
+            actor_type: The type name or class, which no node has to host.
+            prefix: Unless it is empty, only string keys that start with it are returned.
+        """
+        if self.store is None:
+            raise ConfigurationError(f"cannot list actors: the node {self.node_id} has no state store")
+        name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
+        return KeyIterator(partial(list_ids, self.store), name, prefix)
 
     # --- lifecycle -------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ from orbit_net._cluster.actors.memory_quota import footprint
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM
 from orbit_net._cluster.actors.wire_message import WireMessage, opened, writer_for
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_claim
-from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
+from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationReason, InvocationValue, Unicast
 
@@ -124,7 +124,7 @@ class StreamPeer:
         elif not is_node and (isinstance(invocation, DurableInvocation) or invocation.method == REMIND):
             is_node = self._has_joined(received.source)  # only members may run transactions
         # The runtime's own methods are not the application's to authorize, unless a client calls them.
-        if self._authorizes and not (is_node and not client and invocation.method in (RELEASE, REMIND)):
+        if self._authorizes and not (is_node and not client and invocation.method in (RELEASE, REMIND, REPAIR)):
             objection = self._gate.authorize(invocation, self._call.peer)
             if objection is not None:
                 return refusal(objection)

@@ -45,8 +45,8 @@ class ClusterSecurity:
         allow: Decides whether an authenticated node is a member. By default the directory or Raft decides.
         authorize: Called with each remote :class:`~orbit_net.model.Invocation`, and each call that reads cluster state.
             It returns None to allow it or a reason to deny it, and must not block. An exception is logged and denies.
-            :func:`~orbit_net.server.current_call` identifies the caller. The nodes' own messages about reminders and
-            transactions of durable actors are exempt.
+            :func:`~orbit_net.server.current_call` identifies the caller. The nodes' own messages about reminders,
+            repairs and transactions of durable actors are exempt.
         trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
     """
 

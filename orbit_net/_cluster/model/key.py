@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from uuid import UUID
 
 from orbit_net._base.deprecation import MISSING, RenamedMember, take_renamed
 from orbit_net._base.public import set_module
@@ -94,8 +95,11 @@ Key: TypeAlias = StringKey | Int32Key | Int64Key | NoKey
 """Any actor key. Keys of different types are unequal even if their text is the same."""
 
 
-def key_of(value: Key | str | int | None) -> Key:
-    """Convert a plain value to an actor key: a string, a 64-bit integer, or None for a singleton actor."""
+def key_of(value: Key | str | int | UUID | None) -> Key:
+    """Convert a plain value to an actor key: a string, a 64-bit integer, or None for a singleton actor.
+
+    A UUID is the same key as its string, in lower case and with hyphens.
+    """
     match value:
         case None:
             return NoKey()
@@ -103,12 +107,14 @@ def key_of(value: Key | str | int | None) -> Key:
             return StringKey(value)
         # bool is a subclass of int
         case bool():
-            raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, None or a Key")
+            raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, a UUID, None or a Key")
         case int():
             return Int64Key(value)
         case StringKey() | Int32Key() | Int64Key() | NoKey():
             return value
-    raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, None or a Key")
+        case UUID():
+            return StringKey(str(value))
+    raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, a UUID, None or a Key")
 
 
 def key_from_text(text: str) -> Key:

@@ -99,6 +99,8 @@ RELEASE: Final = "_orbit_release"
 """The method by which the root of a transaction reports its outcome to a participant."""
 REMIND: Final = "_orbit_remind"
 """The method that fires an actor's earliest reminder if it is due, and returns whether another one is."""
+REPAIR: Final = "_orbit_repair"
+"""The method by which a node passes an operator's change of a record to the actor's mailbox."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from itertools import chain
+from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net._base.public import set_module
 from orbit_net._cluster.node import cluster_client
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
+    from uuid import UUID
 
     from orbit_net._base.validation import Timeout
     from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.state.listing import KeyIterator
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import Key
+    from orbit_net.model import Int32Key, Key
     from orbit_net.security import ClusterSecurity
 
 
@@ -60,7 +63,7 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
     def actor(
         self,
         actor_class: type,
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotency_key: str | None = None,
@@ -73,7 +76,7 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
     def ref(
         self,
         actor_type: type | str,
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotent: Sequence[str] = (),
@@ -82,6 +85,12 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
         return _Blocking(
             self._bound, lambda client: client.ref(actor_type, key, timeout=timeout, idempotent=idempotent)
         )
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> Iterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ClusterClient.keys`."""
+        thread, client = self._bound.at_home()
+        keys = cast("KeyIterator", client.keys(actor_type, prefix=prefix))
+        return chain.from_iterable(iter(partial(thread.run, keys.next_page), []))
 
     def __repr__(self) -> str:
         return f"<sync.ClusterClient of {self._bound.object!r}>"

@@ -11,15 +11,21 @@ from orbit_net._base.aio.tasks import Openable
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
+from orbit_net._cluster.actors.actor_type import name_of
 from orbit_net._cluster.actors.invoker import Invoker
 from orbit_net._cluster.actors.link import Link
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.directory.static import StaticNodeResolver
-from orbit_net.errors import OrbitError
+from orbit_net._cluster.state.listing import KeyIterator
+from orbit_net.errors import ConfigurationError, OrbitError, RpcError
 from orbit_net.model import InvocationValue, NodeId
+from orbit_net.proto.orbit.node import ListActorsRequest
+from orbit_net.proto.orbit.node.services import StateServiceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
+    from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
@@ -27,7 +33,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, Invocation, Key
+    from orbit_net.model import AddressableReference, Int32Key, Invocation, Key
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
@@ -35,6 +41,7 @@ Actor = TypeVar("Actor")
 _CACHED_OWNERS: Final = 100_000
 _PROBE_PAUSE: Final = 2.0
 """Seconds between checks of a node."""
+_TRY_ANOTHER: Final = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.UNIMPLEMENTED)
 
 
 class _GatewayInvoker(Invoker):
@@ -59,6 +66,11 @@ class _GatewayInvoker(Invoker):
         super().stop()
         for link in self._gateways:
             link.close()
+
+    @property
+    def targets(self) -> list[str]:
+        """The addresses of the nodes, first those that respond."""
+        return [link.target for link in sorted(self._gateways, key=lambda link: link not in self._responding)]
 
     async def _probe(self, link: Link) -> None:
         """Keep checking the node: one that is paused or cut off does not close its connection."""
@@ -110,6 +122,25 @@ class _ClientNode(ActorNode):
             self.node_id, self._lookup, self._links, self.settings, self._random, self._here, self._deadlocks
         )
         invoker.use(gateways, self._tasks)
+        self._gateways = invoker
+
+    async def list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
+        """Return a page of stored actors from the first node that can serve it."""
+        if not self._tasks.running:
+            raise ConfigurationError("the client is not open: use it inside 'async with'")
+        request, errors = ListActorsRequest(type=actor_type, prefix=prefix, page_token=after), []
+        for target in self._gateways.targets:
+            try:
+                # A channel for each page, so that an iterator which is abandoned holds nothing.
+                async with self._links.channels.make(target) as channel:
+                    page = await StateServiceStub(channel).list_actors(request, timeout=self.settings.timeout)
+            except RpcError as error:
+                if error.status not in _TRY_ANOTHER:
+                    raise
+                errors.append(error)
+            else:
+                return [actor.id for actor in page.actors], page.next_page_token
+        raise errors[0]
 
 
 @set_module("orbit_net.actors")
@@ -137,7 +168,7 @@ class ClusterClient(Openable):
     def actor(
         self,
         actor_class: type[Actor],
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotency_key: str | None = None,
@@ -148,13 +179,21 @@ class ClusterClient(Openable):
     def ref(
         self,
         actor_type: type | str,
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotent: Sequence[str] = (),
     ) -> ActorRef:
         """Return a handle that invokes methods by name, for a program without the class; see :meth:`ActorNode.ref`."""
         return self._node.ref(actor_type, key, timeout=timeout, idempotent=idempotent)
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the stored actors of a type; see :meth:`ActorNode.keys`.
+
+        On a secured cluster this needs an operator's rights. Iterating raises :class:`RpcError`.
+        """
+        name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
+        return KeyIterator(self._node.list_ids, name, prefix)
 
     def __repr__(self) -> str:
         return f"<ClusterClient of {self._count} nodes>"

@@ -27,6 +27,7 @@ from orbit_net._cluster.node.readiness import LeaderWatch, Readiness, Stage
 from orbit_net._cluster.node.removal import watch_membership
 from orbit_net._cluster.node.shutdown import Shutdown
 from orbit_net._cluster.node.state import StoreKind, state_keys
+from orbit_net._cluster.node.state_service import StateService
 from orbit_net._cluster.node.store_host import StoreHost
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.wal.folders import NODE, check_folder
@@ -125,6 +126,7 @@ class OrbitNode(Openable):
             GrpcHealthService(self.health),
             self._operators,
             self._homes_service,
+            StateService(self._parts, self._operators),
             *services,
         ]
         if self.raft is not None:

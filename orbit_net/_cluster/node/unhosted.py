@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 import anyio
 
-from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.state.listing import LAST, is_tombstone
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory
     from orbit_net._cluster.node.homes import HomeDirectory
     from orbit_net._cluster.node.state import NodeStore
-    from orbit_net._cluster.state.store import Record, StateStore
+    from orbit_net._cluster.state.store import StateStore
 
 _log: Final = logging.getLogger("orbit_net.node")
 
@@ -43,19 +43,10 @@ _RETRY: Final = 60.0
 _MAX_TOMBSTONES: Final = 16
 """Records without state that are skipped per type. A type with more is reported, since later ones may have state."""
 _INDEX_PAGE: Final = 256
-_LAST: Final = "\x7f"
-"""A character that sorts after every character of an ID."""
 
 
 def _type_of(actor: str) -> str:
     return unquote(actor.partition("/")[0])
-
-
-def _is_tombstone(record: Record) -> bool:
-    try:
-        return record.due is None and read_json(record.data)["state"] is None
-    except (ValueError, TypeError, KeyError):
-        return False
 
 
 async def unhosted_types(store: StateStore, hosted: Collection[str]) -> set[str]:
@@ -68,17 +59,17 @@ async def unhosted_types(store: StateStore, hosted: Collection[str]) -> set[str]
     while (page := await store.scan(after=after, limit=1)) and page[0].actor > after:
         after = page[0].actor
         if after.startswith("#"):  # the runtime's own records
-            after = max(after, f"#{_LAST}")
+            after = max(after, f"#{LAST}")
             continue
         name = _type_of(after)
         if name not in hosted:
-            if tombstones[name] < _MAX_TOMBSTONES and _is_tombstone(page[0]):
+            if tombstones[name] < _MAX_TOMBSTONES and is_tombstone(page[0]):
                 tombstones[name] += 1
                 continue
             found.add(name)
         prefix, slash, _ = after.partition("/")
         if slash:
-            after = max(after, f"{prefix}/{_LAST}")
+            after = max(after, f"{prefix}/{LAST}")
     return found
 
 

@@ -11,6 +11,7 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import shown
+from orbit_net._tools.cli.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.failure import Failure, print_lines
@@ -19,7 +20,6 @@ from orbit_net._tools.cli.readable_json import readable
 from orbit_net._tools.cli.requests import names_input, open_input
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError
 from orbit_net.model import (
-    AddressableReference,
     Content,
     Invocation,
     InvocationFailure,
@@ -28,7 +28,6 @@ from orbit_net.model import (
     MessageConverter,
     NodeIdConverter,
     Unicast,
-    key_of,
 )
 from orbit_net.model import (
     Failure as Undelivered,
@@ -46,13 +45,14 @@ _NOTICE_AFTER = 2.0
 
 def run(
     target: Target,
-    actor: Annotated[str, typer.Argument(metavar="TYPE/KEY", help="The actor; TYPE alone for one without a key.")],
+    actor: ActorName,
     method: Annotated[str, typer.Argument(metavar="METHOD", help="The method to invoke.")],
     connection: ConnectionOptions,
     arguments: Annotated[
         str, typer.Argument(metavar="JSON", help="The arguments: an object or an array, @FILE, or - to read them.")
     ] = "[]",
     *,
+    key_type: KeyTypeOption = KeyType.STRING,
     json: Json = False,
 ) -> None:
     """Invoke a method of an actor, and print the result as JSON. TARGET is any node of the cluster.
@@ -63,11 +63,11 @@ def run(
 
       orbit-net invoke --plaintext localhost:50051 Account/ann deposit '{"amount": 5}'
     """
-    kind, slash, key = argument_text(actor).partition("/")
+    reference = reference_in(actor, key_type)
     text = anyio.run(_read, arguments) if names_input(arguments) else argument_text(arguments)
     try:
         given = read_json(text)
-        invocation = Invocation(AddressableReference(kind, key_of(key if slash else None)), method, text)
+        invocation = Invocation(reference, method, text)
     except ConfigurationError as error:
         raise Failure(str(error), 2) from None
     except ValueError as error:

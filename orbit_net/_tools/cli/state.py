@@ -11,12 +11,14 @@ from orbit_net._base.log.escape import printable
 from orbit_net._cluster.node.state import StoreKind, new_store, sqlite_file, store_kind
 from orbit_net._cluster.state.copying import copy as copy_records
 from orbit_net._cluster.state.identity import ID_FORM, accept_store
+from orbit_net._tools.cli import state_actors
 from orbit_net._tools.cli.backup_files import ConfigFile
 from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.node import NodeConfig
 
-app = typer.Typer(no_args_is_help=True, help="Manage the state store of durable actors.")
+app = typer.Typer(no_args_is_help=True, help="List, show, repair and copy the state of durable actors.")
+state_actors.add_commands(app)
 
 
 @app.command()

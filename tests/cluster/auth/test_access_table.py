@@ -10,10 +10,12 @@ from typing import NamedTuple
 import anyio
 import pytest
 
+from orbit_net._cluster.actors.durable.repair import Repair
+from orbit_net._cluster.actors.durable.repair_turns import invocation_of
 from orbit_net._cluster.node import operator_service
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError
-from orbit_net.model import NodeId, NodeStatus
+from orbit_net.model import AddressableReference, Message, MessageConverter, NodeId, NodeStatus, StringKey
 from orbit_net.net import TlsConfig
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto import etcdserverpb as etcd
@@ -31,6 +33,7 @@ from support.outsiders import invocation, node_id
 from support.patience import HANG
 from support.raftmembers import stand
 from support.settle import until
+from support.wallets import Wallet
 
 pytestmark = pytest.mark.anyio
 
@@ -52,6 +55,10 @@ class Case(NamedTuple):
 
 def anyone(case):
     return True
+
+
+def nobody(case):
+    return False
 
 
 def authorized(case):
@@ -121,6 +128,14 @@ def invoke(method="add", **options):
     return lambda name: invocation(1, "x", method, kind="Counter", source=name, **options)
 
 
+def repair(**fields):
+    def make(name):
+        invocation = invocation_of(AddressableReference("Wallet", StringKey("x")), Repair("delete"))
+        return replace(MessageConverter.to_proto(Message(1, invocation, NodeId(name))), **fields)
+
+    return make
+
+
 def rows(service, rule, methods):
     """Return rows for methods that are called with an empty request."""
     return [(f"{service}/{method}", rule, None) for method in methods.split()]
@@ -142,6 +157,8 @@ TABLE = [
     ("orbit.shared.ConnectionService/OpenStream", operators, invoke(declined=["c"])),
     ("orbit.shared.ConnectionService/OpenStream", members_or_authorized, invoke("_orbit_remind")),
     ("orbit.shared.ConnectionService/OpenStream", authorized, invoke("_orbit_remind", client="10.0.0.9")),
+    ("orbit.shared.ConnectionService/OpenStream", members, repair()),
+    ("orbit.shared.ConnectionService/OpenStream", nobody, repair(client="10.0.0.9")),
     ("orbit.transactions.TransactionService/SendTransactionMessage", members, send(read)),
     ("orbit.transactions.TransactionService/SendTransactionMessage", members_or_authorized, send(query)),
     ("orbit.transactions.TransactionService/BroadcastTransactionMessage", members, broadcast(read)),
@@ -154,6 +171,7 @@ TABLE = [
     ("orbit.consensus.RaftConsensus/InstallSnapshot", members, snapshot),
     *rows("orbit.node.OperatorService", authorized, "GetReport ListTransactions"),
     *rows("orbit.node.OperatorService", operators, "ResolveTransaction Drain"),
+    *rows("orbit.node.StateService", operators, "ListActors GetState RepairState"),
     *rows("orbit.node.HomesService", authorized, "GetHomes"),
     *rows("orbit.node.HomesService", operators, "HandOver AcceptLoss Backup"),
     ("orbit.node.HomesService/ExchangeViews", members_or_authorized, view),
@@ -238,7 +256,7 @@ async def running(folder, credentials, *, removed_by="raft"):
         async with a, b:
             for node in (a, b):
                 node.register(Counter)
-            a._has_durable = True
+                node.register(Wallet)
             stand(a.raft)
             for node in (a, b):
                 await node.wait_ready()

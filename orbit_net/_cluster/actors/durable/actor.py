@@ -16,6 +16,7 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from uuid import UUID
 
     from typing_extensions import TypeVar as DefaultedTypeVar
 
@@ -93,7 +94,7 @@ class Actor(Generic[State]):
 
     @property
     def key(self) -> str | int | None:
-        """The actor's key; None for a singleton."""
+        """The actor's key: a string also for a UUID, and None for a singleton."""
         return getattr(_owner(self).reference.key, "key", None)
 
     def now(self) -> datetime:
@@ -103,7 +104,7 @@ class Actor(Generic[State]):
     def actor(
         self,
         actor_class: type[Other],
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotency_key: str | None = None,

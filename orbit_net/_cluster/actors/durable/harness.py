@@ -18,10 +18,11 @@ from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from uuid import UUID
 
     from orbit_net._cluster.state.store import StateStore
-    from orbit_net.model import AddressableReference, Key
+    from orbit_net.model import AddressableReference, Int32Key, Key
 
 Other = TypeVar("Other")
 
@@ -74,9 +75,13 @@ class ActorCluster(Openable):
         """Stop the node."""
         await self._node.aclose()
 
-    def actor(self, actor_class: type[Other], key: Key | str | int | None = None, **options: Any) -> Other:
+    def actor(self, actor_class: type[Other], key: Key | str | int | UUID | None = None, **options: Any) -> Other:
         """Return a typed proxy, valid until the next restart; see :meth:`ActorNode.actor`."""
         return self._node.actor(actor_class, key, **options)
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the stored actors of a type; see :meth:`ActorNode.keys`."""
+        return self._node.keys(actor_type, prefix=prefix)
 
     async def restart(self, *, downtime: float = 0.0) -> None:
         """Stop the node as in a crash, and start a new one on the same store after ``downtime`` seconds."""

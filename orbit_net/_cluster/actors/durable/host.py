@@ -25,6 +25,7 @@ from orbit_net.errors import ConfigurationError, OrbitError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from random import Random
+    from uuid import UUID
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._base.validation import Timeout
@@ -56,7 +57,7 @@ class HostNode(Sender, Protocol):
     def actor(
         self,
         actor_class: type[Other],
-        key: Key | str | int | None = None,
+        key: Key | str | int | UUID | None = None,
         *,
         timeout: Timeout = None,
         idempotency_key: str | None = None,

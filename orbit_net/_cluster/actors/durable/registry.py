@@ -12,7 +12,7 @@ from orbit_net._cluster.actors.durable.host import Host
 from orbit_net._cluster.actors.durable.reference import DurableRef
 from orbit_net._cluster.actors.durable.runner import DurableRunner
 from orbit_net._cluster.actors.durable.schema import Schema, is_durable
-from orbit_net._cluster.model.message import RELEASE, REMIND
+from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,7 +43,7 @@ class ActorClass(ActorType):
 
     def has(self, method: str) -> bool:
         """Return whether the type has an invocable method of this name, including those of the runtime."""
-        return method in self._methods or method in (RELEASE, REMIND)
+        return method in self._methods or method in (RELEASE, REMIND, REPAIR)
 
 
 class Registry:

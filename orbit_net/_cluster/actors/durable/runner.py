@@ -16,7 +16,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.actors.activation import Phase
 from orbit_net._cluster.actors.chain import calling
-from orbit_net._cluster.actors.durable import decisions
+from orbit_net._cluster.actors.durable import decisions, repair_turns
 from orbit_net._cluster.actors.durable.conversion import Mismatch
 from orbit_net._cluster.actors.durable.decisions import Action
 from orbit_net._cluster.actors.durable.document import Snapshot
@@ -31,7 +31,7 @@ from orbit_net._cluster.actors.inbound_request import Received, dropped
 from orbit_net._cluster.actors.mailbox import Turn
 from orbit_net._cluster.actors.reply_to import CONFLICT, LOST
 from orbit_net._cluster.actors.runner import INTERRUPTED
-from orbit_net._cluster.model.message import RELEASE, REMIND, DurableInvocation
+from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _NULL: Final = InvocationValue("null")
+_OF_NODES: Final = frozenset({RELEASE, REPAIR})
 
 
 class Arrival(NamedTuple):
@@ -67,6 +68,7 @@ class DurableRunner:
         "_actor",
         "_hook",
         "_joining",
+        "_loading",
         "_locks",
         "_now",
         "_stop_expiry",
@@ -92,16 +94,21 @@ class DurableRunner:
         """Cancels the expiry of the lock. It is None while a turn runs under the lock."""
         self._joining = False
         """Whether a turn of a transaction may be queued, in which case :meth:`_end_waits` is scheduled."""
+        self._loading = False
+        """Whether :meth:`load` has started, after which a repair has to wait for the next activation."""
 
     # --- lifecycle -------------------------------------------------------------------------------
 
     def check(self, turn: Turn) -> None:
         """Raise :class:`InvocationFailed` unless the turn's arguments fit its method."""
-        if turn.invocation.method != REMIND:
+        if turn.invocation.method not in (REMIND, REPAIR):
             self._arguments(turn, self._context((), self._storage.snapshot.document, turn.note.header))
 
     async def load(self) -> Failure | InvocationFailure | None:
-        """Read the record."""
+        """Read the record. If repairs are queued, apply them instead, and end the activation."""
+        self._loading = True
+        if any(turn.invocation.method == REPAIR for turn in self._activation.mailbox.turns):
+            return await repair_turns.run(self.host, self.schema, self._activation)
         return await self._storage.refresh() if self.schema.stateful else None
 
     def create(self) -> Any:
@@ -159,7 +166,7 @@ class DurableRunner:
     def admit(self, turn: Turn) -> Turn | None:
         """Return a turn with its header. The outcome of a transaction is handled immediately."""
         invocation, reply_to, _, background = turn
-        header, is_release = NO_HEADER, invocation.method == RELEASE
+        header = NO_HEADER
         if isinstance(invocation, DurableInvocation) and invocation.method != REMIND:
             try:
                 header = read_header(invocation.header)
@@ -167,13 +174,15 @@ class DurableRunner:
                 reply_to.answer(refusal(f"invalid header of the invocation: {error}"))
                 return None
         turn = Turn(invocation, reply_to, Arrival(header, self._storage.loads, self._now()), background)
-        if not (header.transaction or is_release):
+        if not (header.transaction or invocation.method in _OF_NODES):
             return turn
+        if invocation.method == REPAIR:
+            return repair_turns.admit(turn, self._activation, is_late=self._loading)
         # A participant's response has its whole record, and it believes the outcome that it is sent.
         if isinstance(reply_to, Received) and reply_to.client is not None:
             reply_to.answer(Failure("only a node of the cluster may run a transaction, and the caller is not one"))
             return None
-        if is_release:
+        if invocation.method == RELEASE:
             outcome = self._locks.outcome_in(invocation.arguments)
             if outcome is not None and self._stop_expiry is not None:
                 self._unlock(outcome)

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _ABSENT: Final = Snapshot()
-_MAX_STATE: Final = 512 * 1_024
+MAX_STATE: Final = 512 * 1_024
 """Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
 
 
@@ -177,7 +177,7 @@ class Storage:
             size = sum(len(write.data or b"") for write in writes)
         if len(writes) > MAX_WRITES:
             return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
-        if size > _MAX_STATE:
+        if size > MAX_STATE:
             try:
                 writes = await self._fitted(writes, size)
             except Mismatch as error:
@@ -190,8 +190,8 @@ class Storage:
 
     async def _fitted(self, writes: list[Write], size: int) -> list[Write]:
         """Return large writes in a form that fits a commit. Raises :class:`Mismatch`, and the errors of the store."""
-        if (state := sum(state_size(write.data) for write in writes if write.data is not None)) > _MAX_STATE:
-            raise Mismatch(f"the state and reminders take {state} bytes; the limit is {_MAX_STATE}")
+        if (state := sum(state_size(write.data) for write in writes if write.data is not None)) > MAX_STATE:
+            raise Mismatch(f"the state and reminders take {state} bytes; the limit is {MAX_STATE}")
         if size > MAX_COMMIT_BYTES:
             writes = await fitted(self._host.store, writes)
             if (size := sum(len(write.data or b"") for write in writes)) > MAX_COMMIT_BYTES:
