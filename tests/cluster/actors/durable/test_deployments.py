@@ -13,6 +13,7 @@ from orbit_net._cluster.actors.durable.header import Header
 from orbit_net._cluster.actors.durable.schema import Schema
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
+from orbit_net.proto.orbit.shared import KeyProto
 from support.scripted_actors import run, scripted
 from support.wallets import Purse, ScriptedStore, Wallet, nodes
 
@@ -333,18 +334,12 @@ def test_stored_as_without_a_name_is_rejected():
 
 
 def payment(*values):
-    """Return a message class with an enum of these values, an int32 and a oneof."""
+    """Return a message class with an enum of these values."""
     members = {name: number for number, name in enumerate(values)}
     kind = new_class(
         "Kind", (betterproto2.Enum,), exec_body=lambda body: [body.__setitem__(*one) for one in members.items()]
     )
-    text = {"optional": True, "group": "method"}
-    fields = [
-        ("kind", kind, betterproto2.field(1, betterproto2.TYPE_ENUM, default_factory=lambda: kind(0))),
-        ("count", int, betterproto2.field(2, betterproto2.TYPE_INT32)),
-        ("card", str | None, betterproto2.field(3, betterproto2.TYPE_STRING, **text)),
-        ("iban", str | None, betterproto2.field(4, betterproto2.TYPE_STRING, **text)),
-    ]
+    fields = [("kind", kind, betterproto2.field(1, betterproto2.TYPE_ENUM, default_factory=lambda: kind(0)))]
     return make_dataclass("Payment", fields, bases=(betterproto2.Message,), eq=False, repr=False), kind
 
 
@@ -357,11 +352,14 @@ async def test_old_code_rejects_a_new_value_of_a_protobuf_enum(deploy):
 
 @pytest.mark.parametrize(
     ("fields", "error"),
-    [({"count": 2**40}, "count: with this field"), ({"card": "a", "iban": "b"}, "iban: another field")],
+    [
+        ({"int32_key": 2**40}, "int32_key: with this field"),
+        ({"string_key": "a", "int32_key": 1}, "int32_key: another field"),
+    ],
 )
 async def test_invalid_protobuf_state_names_its_field(deploy, fields, error):
     with pytest.raises(InvocationFailed, match=rf"state\.{error}"):
-        await run(await deploy(scripted(payment("NONE")[0])), lambda self: vars(self.state).update(fields))
+        await run(await deploy(scripted(KeyProto)), lambda self: vars(self.state).update(fields))
 
 
 def echoing(entry):
