@@ -117,7 +117,7 @@ class PlainRunner:
             reraise_fatal(error)
             if not is_declared(error):
                 _log.error("actor method %s.%s failed", activation.reference, method, exc_info=True)
-            if returned:
+            if returned and not is_declared(error):
                 result = refusal(f"the value of {method} cannot be written as JSON: {_json_text(error)}")
             else:
                 result = failure_of("the invocation", error)

@@ -282,7 +282,7 @@ class StoreGuard:
                 await self._record(found)
             if lost is not None:
                 await self._reload(host)
-            elif self._is_serving:
+            elif self._is_serving and not (found.copied and self._verified):
                 return None
         self._is_serving = True
         await self._write()
@@ -379,7 +379,7 @@ class StoreGuard:
         def advance(old: Identity | None) -> Identity:
             if old is None or old.id != recorded.id:
                 raise StorageError(f"the identity of {self._name} has changed")
-            return replace(old, generation=old.generation + 1)
+            return replace(old, generation=old.generation + 1, copied=False)
 
         self._must_write = False
         try:

@@ -26,14 +26,18 @@ class StoreClaim(NamedTuple):
 
 
 def _describe(store: str, found: Identity | None) -> str:
-    return f"{store} has no identity (it is new or was emptied)" if found is None else f"{store} is {found.id}"
+    return (
+        f"{store} has no identity (it is new, was emptied, or was last used by 0.2.0)"
+        if found is None
+        else f"{store} is {found.id}"
+    )
 
 
 def remedy(expected: str) -> str:
     """Return what an operator can do about a store that is not ``expected``."""
     return (
-        "Correct the configuration, copy the state with 'orbit-net state copy OLD.toml NEW.toml', or continue without "
-        f"that state with 'orbit-net state accept {expected} --config NEW.toml'"
+        "Correct the configuration, copy the state with 'orbit-net state copy OLD.toml NEW.toml', or use this store "
+        f"as it is with 'orbit-net state accept {expected} --config NEW.toml'"
     )
 
 
@@ -78,7 +82,9 @@ def check_peers(own: StoreClaim, found: Identity | None, peers: Mapping[str, Sto
     rival = max(groups.values(), key=lambda group: _weight(group.values()), default=None)
     if rival is not None and _weight(rival.values()) >= _weight(ours):
         theirs = next(iter(rival.values()))
+        # Accepting this store would not move the nodes that serve the other.
+        advice = "Correct this node's configuration" if theirs.is_serving else remedy(theirs.id)
         raise WrongStore(
             f"the state store of {', '.join(rival)} is {theirs.id} ({theirs.store}), but on this node "
-            f"{_describe(own.store, found)}. All nodes must use one store. {remedy(theirs.id)}"
+            f"{_describe(own.store, found)}. All nodes must use one store. {advice}"
         )

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
@@ -39,10 +38,8 @@ _GRACE: Final = 120.0
 _RESCAN: Final = 3_600.0
 """Seconds between two scans of the store while the hosted types stay the same."""
 _RETRY: Final = 60.0
-"""Seconds until a failed scan is repeated."""
-_MAX_TOMBSTONES: Final = 16
-"""Records without state that are skipped per type. A type with more is reported, since later ones may have state."""
-_INDEX_PAGE: Final = 256
+"""Seconds until a scan is repeated that has failed, or has found a type."""
+_PAGE: Final = 256
 
 
 def _type_of(actor: str) -> str:
@@ -52,24 +49,26 @@ def _type_of(actor: str) -> str:
 async def unhosted_types(store: StateStore, hosted: Collection[str]) -> set[str]:
     """Return the stored types that are not in ``hosted``, by a skip scan with about one read per type.
 
+    Deleted actors of such a type are read in pages, since a later one may have state.
+
     The IDs ``Type/key`` are adjacent, but ``Type`` may be apart from them: ``Type.Other/key`` sorts in between.
     """
-    found, tombstones, after = set[str](), Counter[str](), ""
+    found, after, limit = set[str](), "", 1
     # An edit of the store may leave an ID that is not even UTF-8. It must not make the scan repeat.
-    while (page := await store.scan(after=after, limit=1)) and page[0].actor > after:
-        after = page[0].actor
-        if after.startswith("#"):  # the runtime's own records
-            after = max(after, f"#{LAST}")
-            continue
-        name = _type_of(after)
-        if name not in hosted:
-            if tombstones[name] < _MAX_TOMBSTONES and is_tombstone(page[0]):
-                tombstones[name] += 1
+    while (page := await store.scan(after=after, limit=limit)) and page[0].actor > after:
+        for record in page:
+            after, name = record.actor, _type_of(record.actor)
+            if after.startswith("#"):  # the runtime's own records
+                after, limit = max(after, f"#{LAST}"), 1
+                break
+            if name not in hosted and is_tombstone(record):
+                limit = _PAGE
                 continue
-            found.add(name)
-        prefix, slash, _ = after.partition("/")
-        if slash:
-            after = max(after, f"{prefix}/{LAST}")
+            if name not in hosted:
+                found.add(name)
+            prefix, slash, _ = after.partition("/")
+            after, limit = max(after, f"{prefix}/{LAST}") if slash else after, 1
+            break
     return found
 
 
@@ -115,6 +114,7 @@ class UnhostedTypes:
                 scanned, next_scan = hosted, now + _RESCAN
                 try:
                     await self._scan(hosted)
+                    next_scan = now + (_RETRY if self._found else _RESCAN)
                 except StorageError as error:
                     _log.debug("failed to check the state store for actor types that no node hosts: %s", error)
                     next_scan = now + _RETRY
@@ -125,7 +125,7 @@ class UnhostedTypes:
             self._found = {}
             return
         # Undelivered reminders stay at the start of the index, so only its first page is read.
-        overdue = {_type_of(entry.actor) for entry in await store.due(int(time.time() * 1_000), limit=_INDEX_PAGE)}
+        overdue = {_type_of(entry.actor) for entry in await store.due(int(time.time() * 1_000), limit=_PAGE)}
         found = {name: "overdue reminders" if name in overdue else "records" for name in sorted(names)}
         for name, what in found.items():
             if what != self._found.get(name):

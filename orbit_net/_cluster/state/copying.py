@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
+
+import anyio
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.state.backend import PAGE
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
 _AFTER_OWN: Final = "#\x7f"
 """Sorts after the IDs of the runtime's own records, and before those of all actors."""
+_ENVIRONMENT: Final = "Note that ORBIT_NET_* variables apply to both configurations"
 
 
 def _is_copy(record: Record, other: Record | None) -> bool:
@@ -51,7 +54,7 @@ async def check_target(target: BatchedStore, load: Callable[[str], Awaitable[Rec
     if (actor := await first_difference(target, load)) is not None:
         raise StorageError(
             f"{target.backend.name} already holds other state, such as that of {actor}. Nothing was changed. "
-            "Use an empty store"
+            "Use an empty store, such as a new database"
         )
 
 
@@ -92,23 +95,29 @@ async def fill(target: BatchedStore, records: Sequence[Record]) -> Identity:
     return await _finish_filling(target, {})
 
 
-async def copy(source: BatchedStore, target: BatchedStore) -> int:
+async def copy(source: BatchedStore, target: BatchedStore, *, notice: float = 0.0) -> int:
     """Copy and verify all records, and return the number of actors. An interrupted copy can be repeated.
 
-    Afterwards the nodes that used ``source`` accept ``target``.
+    Afterwards the nodes that used ``source`` accept ``target``. Those that are still using ``source`` get ``notice``
+    seconds to object before anything is copied.
     """
     name = source.backend.name
     if not await _has_actors(source):
-        raise StorageError(f"there is nothing to copy: {name} holds no actors of this namespace")
+        raise StorageError(f"there is nothing to copy: {name} holds no actors of this namespace. {_ENVIRONMENT}")
     original, present = await read_identity(source), await read_identity(target)
     if original is not None and original.incomplete:
         raise StorageError(f"cannot copy from {name}: it holds an unfinished copy or restore")
     if original is not None and present is not None and original.id == present.id:
         raise StorageError(
-            f"both configurations select the same store, {name} with the identity {original.id}. "
-            "Note that ORBIT_NET_* variables apply to both"
+            f"both configurations select the same store, {name} with the identity {original.id}. {_ENVIRONMENT}"
         )
     await check_target(target, source.load)
+    if original is not None:
+        with suppress(StorageError):  # no node saves to a source that takes no writes
+            await update_identity(source, lambda old: replace(old or original, copied=True))
+        await anyio.sleep(notice)
+        if (current := await read_identity(source)) is None or current.generation != original.generation:
+            raise StorageError(f"a node is using {name}: stop the application, and copy again. Nothing was copied")
     await _start_filling(target)
     count = 0
     async with aclosing(source.snapshot()) as pages:

@@ -36,20 +36,24 @@ class Identity:
 
     Attributes:
         id: A random ID. It changes when an operator fills the store, or accepts it in place of another.
-        generation: A counter that each node raises before its first save after a start.
+        generation: A counter that each node raises before its first save after a start, and when it finds that a store
+            to which it has saved was copied.
         replaces: The IDs of the stores from which nodes may move to this one, the oldest first. Each has the generation
             at which it was copied, or None if an operator has accepted the change.
         incomplete: Whether a copy or a restore into the store has started and not finished.
+        copied: Whether the store was copied in this generation. It is written only if true.
     """
 
     id: str = field(default_factory=lambda: token_hex(8))
     generation: int = 0
     replaces: Mapping[str, int | None] = field(default_factory=dict)
     incomplete: bool = False
+    copied: bool = False
 
     def encode(self) -> bytes:
         """Return the stored form."""
-        return write_json({"format": _FORMAT, **asdict(self)}).encode()
+        fields = {name: one for name, one in asdict(self).items() if name != "copied" or one}
+        return write_json({"format": _FORMAT, **fields}).encode()
 
     def replacing(self, others: Mapping[str, int | None]) -> Identity:
         """Return this identity with more replaced stores."""
@@ -63,7 +67,9 @@ def decode_identity(data: bytes, where: str) -> Identity:
         stored = read_json(data.decode("utf-8-sig"))
         if stored["format"] > _FORMAT:
             raise Unusable(f"{where} has a newer format: use the version of orbit_net that wrote it")
-        found = Identity(stored["id"], stored["generation"], stored["replaces"], stored["incomplete"])
+        found = Identity(
+            stored["id"], stored["generation"], stored["replaces"], stored["incomplete"], "copied" in stored
+        )
         generations = [found.generation, *(one for one in found.replaces.values() if one is not None)]
         if ID_FORM.fullmatch(found.id) and all(type(one) is int for one in generations):
             return found

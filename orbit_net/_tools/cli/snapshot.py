@@ -10,6 +10,7 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.node.homes.recovery import BUMP
 from orbit_net._cluster.node.homes.recovery import restore as restore_folder
+from orbit_net._cluster.node.state import store_kind
 from orbit_net._tools.cli.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member
@@ -83,5 +84,7 @@ def restore(file: File, *, config: ConfigFile = None, bump_revision: Bump = BUMP
         print(json_format.dumps({"node": node.node.name, "folder": node.folder, **known}))
         return
     print(printable(f"Restored {node.node.name} in {node.folder}: {as_line(known)}"))
+    if "actors" in known:
+        print(f"The actors are in the state store that this configuration selects: {store_kind(node).name.lower()}")
     if not backup.sections:
         print("The file has no transactional state. If the program has any, run 'orbit-net members accept-loss'")

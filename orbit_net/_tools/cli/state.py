@@ -2,7 +2,7 @@
 
 import json as json_format
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import anyio
 import typer
@@ -17,6 +17,9 @@ from orbit_net._tools.cli.failure import Failure
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.node import NodeConfig
 
+_NOTICE: Final = 1.5
+"""Seconds in which a running node notices that its store is being copied. It checks once per second."""
+
 app = typer.Typer(no_args_is_help=True, help="List, show, repair and copy the state of durable actors.")
 state_actors.add_commands(app)
 
@@ -30,8 +33,8 @@ def copy(
 ) -> None:
     """Copy the state and reminders of all durable actors to an empty store, and verify them.
 
-    Stop the application first. The key space needs its nodes: run them without MODULE:OBJECT. The old store is not
-    changed, and an interrupted copy can be repeated. The environment applies to both configurations. Afterwards the
+    Stop the application first. The key space needs its nodes: run them without MODULE:OBJECT. The old store's
+    actors stay, and an interrupted copy can be repeated. The environment applies to both configurations. Afterwards the
     nodes accept the new store, and once they have used it, they reject the old one.
 
     Example::
@@ -50,7 +53,7 @@ def copy(
 
 async def _copy(old: NodeConfig, new: NodeConfig) -> tuple[int, tuple[str, str]]:
     async with new_store(old) as source, new_store(new) as target:
-        return await copy_records(source, target), (source.backend.name, target.backend.name)
+        return await copy_records(source, target, notice=_NOTICE), (source.backend.name, target.backend.name)
 
 
 @app.command()

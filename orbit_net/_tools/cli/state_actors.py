@@ -81,6 +81,8 @@ def list_(
                     count, last = count + 1, actor.id
                 request.page_token = page.next_page_token
                 if not page.next_page_token:
+                    if actor_type and not (count or json):
+                        print_lines([f"orbit-net: no stored actor of the type {actor_type!r} matches"])
                     return
 
     anyio.run(run)

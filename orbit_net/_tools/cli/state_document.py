@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net._tools.cli.encoding import argument_text
-from orbit_net._tools.cli.failure import Failure
+from orbit_net._tools.cli.failure import Failure, print_lines
 from orbit_net._tools.cli.requests import names_input
 from orbit_net.proto.orbit.node import GetStateResponse, NewState
 
@@ -55,6 +55,8 @@ def read_new_state(source: str, actor: str) -> NewState:
     schema = document.get("schema", 0)
     if "schema" in document and (type(schema) is not int or not 0 < schema < 1 << 32):
         raise Failure(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
+    if document.get("reminders"):
+        print_lines(['orbit-net: the field "reminders" is ignored; the actor keeps those that it has'])
     return NewState(json=json.dumps(document["state"], separators=(",", ":")), schema=schema)
 
 

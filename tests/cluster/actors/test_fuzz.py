@@ -185,4 +185,4 @@ async def test_whatever_comes(secured, who, caplog):
         for ref in refs:
             assert await ref.invoke("add", 0) >= 1
     # But for what the methods of the actors make of their arguments.
-    assert [it for it in caplog.records if it.levelno >= logging.ERROR and it.funcName != "_result"] == []
+    assert [it for it in caplog.records if it.levelno >= logging.ERROR and not it.msg.startswith("actor method")] == []

@@ -58,8 +58,9 @@ async def test_deactivation_waits_for_reentrant_turns(virtual_time):
         group.start_soon(both.client.actor(Plain).nap, 1)
         await anyio.sleep(0.5)
         [activation] = both.host.actors._activations.values()
+        actor = activation._actor
         await both.host.actors.drain()
-    assert activation._actor.log == ["woke", "deactivated"]
+    assert actor.log == ["woke", "deactivated"]
 
 
 async def test_call_chain_may_return_to_a_reentrant_method_which_sees_saved_state(actor_cluster):

@@ -71,7 +71,7 @@ def mistakes_of(tmp_path, text, **environment):
 def test_a_wrong_value(name, which, tmp_path):
     """The error has the file and the line, the key, the value unless it is secret, and what is allowed."""
     key = KEYS[name]
-    value = WRONG[type(key.kind)][which]
+    value = WRONG[Secret if isinstance(key.kind, Secret) else type(key.kind)][which]
     text = text_of(name, value)
     line = 1 + next(number for number, line in enumerate(text.splitlines()) if line.endswith(f" = {value}"))
     [mistake] = mistakes_of(tmp_path, text)
@@ -84,7 +84,7 @@ def test_a_wrong_value(name, which, tmp_path):
 def test_a_wrong_variable(name):
     """So it is in the environment, which is named by its variable."""
     key = KEYS[name]
-    if type(key.kind) in (Text, FilePath, Secret):
+    if type(key.kind) in (Text, FilePath) or isinstance(key.kind, Secret):
         text = ""
     elif isinstance(key.kind, Listing):
         text = ","

@@ -2,8 +2,10 @@
 
 import json
 import shutil
+import threading
 from contextlib import asynccontextmanager
 from itertools import permutations
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -12,6 +14,7 @@ from orbit_net._cluster.node import store_guard, store_health
 from orbit_net._cluster.node.state import new_store
 from orbit_net._cluster.node.store_record import recorded_identity
 from orbit_net._cluster.node.store_rules import WrongStore
+from orbit_net._cluster.state import copying
 from orbit_net._cluster.state.identity import read_identity
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.node_status import LastReports
@@ -39,6 +42,7 @@ one_loop = pytest.mark.parametrize("anyio_backend", ["trio"])  # the commands ru
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
     monkeypatch.setattr(store_guard, "_INTERVAL", 0.05)
+    monkeypatch.setattr("orbit_net._tools.cli.state._NOTICE", 0)
 
 
 @pytest.fixture
@@ -192,6 +196,30 @@ async def test_copy_is_rejected_if_the_original_was_used_afterwards(stores):
 
 
 @one_loop
+async def test_copy_fails_while_a_node_uses_the_original(stores, capsys, monkeypatch):
+    before, after = stores.config("sqlite"), stores.config("postgres")
+    async with running(before) as node:
+        guard = node._parts.store.guard
+        generation = guard._recorded.generation
+        await wallet(node).deposit(100)
+
+        async def until_noticed(_):
+            await anyio.to_thread.run_sync(noticed.wait)
+
+        async def notice():
+            await until(lambda: guard._recorded.generation > generation)
+            noticed.set()
+
+        noticed = threading.Event()
+        monkeypatch.setattr(copying, "anyio", SimpleNamespace(sleep=until_noticed))
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(notice)
+            assert await run("state", "copy", before, after) != 0
+    assert "a node is using" in capsys.readouterr().err
+    assert "has no identity" in await rejection(after)
+
+
+@one_loop
 async def test_another_schema_is_rejected_until_it_is_accepted_and_then_the_first_is(stores, capsys):
     one, two = stores.config("postgres"), stores.config("postgres", "two")
     await deposit(one, 100)
@@ -310,7 +338,7 @@ async def test_emptied_store_is_noticed_by_the_first_load(stores, rare_checks):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)
         stores.sql("TRUNCATE orbit_actors")
-        with pytest.raises(StorageError, match="new or was emptied"):
+        with pytest.raises(StorageError, match="new, was emptied"):
             await node._parts.store.store.load("Wallet/bob")
         await until(lambda: not node.actors.actors.active)
         assert metric(node, "orbit.state.store.failing") == {("wrong_store",): 1}

@@ -56,10 +56,10 @@ async def test_scan_reads_one_record_per_type():
     assert store.scans == 3 + 1
 
 
-async def test_scan_ignores_a_type_with_only_a_few_tombstones():
-    store = CountingStore(["Deleted/a", "Deleted/b", "Mixed/a", *(f"Many/{key}" for key in range(200))], TOMBSTONE)
+async def test_scan_ignores_a_type_with_only_tombstones():
+    store = CountingStore(["Deleted/a", "Deleted/b", "Mixed/a", *(f"Many/{key}" for key in range(600))], TOMBSTONE)
     store.apply([Write("Mixed/b", 0, 0, STATE), Write("Reminded", 0, 0, TOMBSTONE, 1), Write("Damaged", 0, 0, b"[")])
-    assert await unhosted_types(store, ()) == {"Damaged", "Many", "Mixed", "Reminded"}
+    assert await unhosted_types(store, ()) == {"Damaged", "Mixed", "Reminded"}
     assert store.scans < 30
 
 
