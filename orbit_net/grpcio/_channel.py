@@ -11,6 +11,7 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
@@ -20,6 +21,7 @@ from grpclib.const import Cardinality
 from orbit_net import sync
 from orbit_net._base.fork import reset_in_child
 from orbit_net._rpc.sync.loop_bound import LoopBound
+from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net._rpc.sync.request_queue import RequestThread
 from orbit_net._rpc.sync.threads import Threads
@@ -102,11 +104,8 @@ def _drain(queue: deque[Any]) -> Iterator[Any]:
 class _Exchange(Exchange):
     """A call on the loop thread, for which other threads wait."""
 
-    def start(self, request: Any, *, wait: bool = False) -> Self:
-        """Start the call with its request or request iterator. Raises :class:`ValueError` if the channel is closed.
-
-        With ``wait``, the calling thread may run the call to its end.
-        """
+    def start(self, request: Any) -> Self:
+        """Start the call with its request or request iterator. Raises :class:`ValueError` if the channel is closed."""
         channel: Channel = self.method._channel
         self._step_waiters: deque[Lock] = deque()
         self._end_waiters: deque[Lock] = deque()
@@ -122,11 +121,7 @@ class _Exchange(Exchange):
             channel._calls.add(self)
             if channel._closed:  # by another thread, which may have missed this call
                 self.abort(_CLOSED)
-            try:
-                (self.thread.complete if wait else self.thread.begin)(Operation(self.run, (), self.thread.threads))
-            except BaseException:
-                self.abort()
-                raise
+            self.thread.begin(Operation(self.run, (), self.thread.threads))
         return self
 
     def _serialized(self, requests: Iterator[Any]) -> Iterator[Payload]:
@@ -159,8 +154,17 @@ class _Exchange(Exchange):
                 waiter.release()
             channel: Channel = self.method._channel
             channel._calls.discard(self)
-            for callback in _drain(self.callbacks):
-                channel._callbacks.submit(callback)
+            if self.callbacks:  # on the loop, since an exception in this thread would stall those of other calls
+                self.on_loop(self._submit_callbacks)
+
+    def _submit_callbacks(self) -> None:
+        for callback in _drain(self.callbacks):
+            self.method._channel._callbacks.submit(callback)
+
+    def abandon(self) -> None:
+        """Cancel the call for a caller that was interrupted anywhere in :meth:`start` or afterwards."""
+        if hasattr(self, "thread"):
+            self.abort()
 
     def stop(self) -> None:
         self.on_loop(self.release)
@@ -175,23 +179,29 @@ class _Exchange(Exchange):
             return True
         threads = self.thread.threads
         waiters = self._end_waiters if reached is None else self._step_waiters
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = inf if timeout is None else monotonic() + timeout
 
         def finished() -> bool:
             return self.ending is not None or (reached is not None and reached())
 
+        def is_due() -> bool:  # at program exit, daemon threads must not see their calls fail and retry them
+            return self.thread.abandoned or (self.thread.gone is None and finished())
+
         while not finished():
             if self.thread.gone is not None:
                 self.end(Ending(StatusCode.CANCELLED, f"the call cannot complete: {self.thread.gone}"))
+            if timeout is None:
+                self.thread.check_caller()
             waiter = threads.new_lock()
             waiter.acquire()
             waiters.append(waiter)
             if finished():
                 break
-            if not threads.acquire(waiter, None if deadline is None else deadline - monotonic()):
+            if not threads.acquire(waiter, deadline - monotonic(), is_due):
                 with suppress(ValueError):
                     waiters.remove(waiter)
-                return False
+                if monotonic() >= deadline:
+                    return False
         return True
 
 
@@ -286,6 +296,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
     """
 
     _has_callbacks = False
+    _on_drop = Disarmed()
 
     def __init__(self, exchange: _Exchange) -> None:
         super().__init__()
@@ -298,6 +309,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
         if not exchange.wait(timeout=timeout):
             raise FutureTimeoutError
         assert exchange.ending is not None
+        self._on_drop.disarm()
         if exchange.response is not None and not self._response and exchange.ending.code is StatusCode.OK:
             self._response.append(exchange.method._deserialize(exchange.response))
         if self._response and self._response[0] is None:
@@ -424,12 +436,6 @@ class _Rendezvous(RpcError, base.Call, base.Future):
             raise TypeError("cannot pickle a call in progress")
         return _InactiveRpcError, (self._state,)
 
-    def __del__(self) -> None:
-        exchange = vars(self).get("_exchange")
-        if exchange is not None and exchange.ending is None:
-            # On the loop: the collector may have interrupted this thread anywhere.
-            exchange.on_loop(partial(exchange.abort, _COLLECTED))
-
 
 class _MultiThreadedRendezvous(_Rendezvous):
     """The class of all calls, under the name that grpcio's have in tracebacks."""
@@ -440,15 +446,24 @@ class _SingleThreadedRendezvous(_Rendezvous):
 
 
 class _MultiCallable(Method):
-    def _start(self, request: Any, *options: Any, wait: bool = False) -> _Rendezvous:
-        return _MultiThreadedRendezvous(_Exchange(self, *options).start(request, wait=wait))
+    def _start(self, request: Any, *options: Any) -> _Rendezvous:
+        exchange = _Exchange(self, *options)
+        try:
+            call = _MultiThreadedRendezvous(exchange.start(request))
+            # On the loop: the collector may have interrupted its thread anywhere.
+            call._on_drop = OnDrop(partial(exchange.on_loop, partial(exchange.abort, _COLLECTED)))
+        except BaseException:  # such as from a signal handler
+            exchange.abandon()
+            raise
+        return call
 
     def _complete(self, request: Any, *options: Any) -> tuple[Any, base.Call]:
-        call = self._start(request, *options, wait=True)
+        exchange = _Exchange(self, *options)
         try:
+            call = _MultiThreadedRendezvous(exchange.start(request))
             ending = call._ending()
-        except BaseException:  # from a signal handler
-            call.cancel()
+        except BaseException:
+            exchange.abandon()
             raise
         if ending.code is not StatusCode.OK:
             raise _InactiveRpcError(call._state)
@@ -634,11 +649,7 @@ class Channel(sync.Channel, base.Channel):
             subscription.cancel()
         for exchange in self._calls.copy():
             exchange.abort(_CLOSED)
-        thread = self._bound._thread
-        if thread is not None and thread.is_current:  # from a finalizer that the collector runs there
-            thread.dismiss(self._bound.object)
-        else:
-            self._bound.close()
+        self._bound.close()
 
     def __enter__(self) -> Self:
         return self
@@ -684,7 +695,7 @@ class _Subscription:
 
 def _channel(target: str, security: Security, options: Any, compression: Compression | None) -> Channel:
     create = channel_factory(target, security, options, compression, _USER_AGENT)
-    return Channel(LoopBound("the channel", create, pin=False), local=security.local is not None)
+    return Channel(LoopBound("the channel", create), local=security.local is not None)
 
 
 def insecure_channel(

@@ -13,6 +13,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.aio.backend import LoneSignal
+from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.client import RawPath, detached
@@ -90,9 +91,13 @@ class Method:
 
     def _serialize(self, request: Any) -> Payload | None:
         """Return the serialized request, or None if the serializer fails. Raises TypeError unless it is bytes."""
+        if self._request_serializer is None and type(request) is bytes:
+            return Payload(request)
         try:
             data = request if self._request_serializer is None else self._request_serializer(request)
-        except Exception:  # noqa: BLE001 - application code
+        except Exception as error:  # from application code
+            if is_from_signal_handler(error):
+                raise
             _log.exception("failed to serialize a request of %s", self._path)
             return None
         if isinstance(data, bytes):
@@ -103,9 +108,13 @@ class Method:
 
     def _deserialize(self, data: bytes) -> Any:
         """Return the response, or None if the deserializer fails."""
+        if self._response_deserializer is None:
+            return data
         try:
-            return data if self._response_deserializer is None else self._response_deserializer(data)
-        except Exception:  # noqa: BLE001 - application code
+            return self._response_deserializer(data)
+        except Exception as error:  # from application code
+            if is_from_signal_handler(error):
+                raise
             _log.exception("failed to deserialize a response of %s", self._path)
             return None
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._rpc.sync.loop_thread import LoopThread, loop_thread
+from orbit_net._rpc.sync.loops import SERVERS, numbered
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio._common import unsupported
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
 
     from orbit_net._rpc.server.server import Server as NativeServer
+    from orbit_net._rpc.sync.loop_thread import LoopThread
     from orbit_net.grpcio._interfaces import GenericRpcHandler, ServerInterceptor
     from orbit_net.grpcio._types import Compression
 
@@ -54,14 +55,14 @@ class _Server(BaseServer, Server):
         with self._lock:
             if self._thread is not None:
                 raise ValueError("the server was already started; create a new one")
-            thread = loop_thread()
+            thread = numbered(SERVERS)
             # In an empty context, which handlers would otherwise inherit.
             Context().run(thread.run, self._start, thread)
             self._thread = thread
 
     async def _start(self, thread: LoopThread) -> None:
         await self._native.open()
-        thread.keep(self._native)
+        thread.resources[self._native] = None
         await self._listen()
 
     def _port_added(self) -> None:
@@ -91,8 +92,7 @@ class _Server(BaseServer, Server):
         self._stops.append(stopped)
         events = stopped, self._terminated
         try:
-            # Not begin(), which refuses the loop's own thread: the garbage collector may run there.
-            thread.call_soon(thread._start, Operation(_stop, (thread, self._native, grace, events), thread.threads))
+            thread.begin(Operation(_stop, (thread, self._native, grace, events), thread.threads))
         except ConfigurationError:  # the program is exiting, or this is a forked child
             for event in events:
                 event.set()
@@ -118,7 +118,7 @@ async def _stop(
     try:
         await shut_down(native, grace)
     finally:
-        thread.forget(native)
+        thread.resources.pop(native, None)
         for event in events:
             event.set()
 

@@ -4,12 +4,12 @@ import argparse
 import ast
 import asyncio
 import inspect
-import logging
 import os
 import re
 import ssl
 import sys
 import threading
+from collections import namedtuple
 from enum import Enum
 from pathlib import Path
 
@@ -73,40 +73,31 @@ def test_asyncio_future_callbacks():
     asyncio.run(main())
 
 
-@relies_on("_run_once", "_ready", "_scheduled")
-def test_asyncio_single_iteration():
-    """_base/aio/backend.py: a thread that has borrowed the loop of blocking calls runs it one iteration at a time."""
-    from orbit_net._base.aio.backend import has_callbacks, has_due_timer, run_iteration
+@relies_on("_limbo")
+def test_threads_that_are_starting():
+    """_rpc/sync/threads.py: a finalizer can find out that its thread's starter is still waiting."""
+    from orbit_net._rpc.sync.threads import is_starting
 
-    loop, called = asyncio.SelectorEventLoop(), []
-    try:
-        loop.call_soon(loop.call_soon, called.append, 1)
-        run_iteration(loop)
-        assert (called, has_callbacks(loop)) == ([], True)
-        run_iteration(loop)
-        assert (called, has_callbacks(loop)) == ([1], False)
-        loop.call_later(1_000, int)
-        assert not has_due_timer(loop)
-        loop.call_later(0, int)
-        assert has_due_timer(loop)
-    finally:
-        loop.close()
+    class Probe(threading.Thread):
+        def _set_ident(self):
+            seen.append(is_starting())
+            super()._set_ident()
 
+        def _set_native_id(self):
+            seen.append(is_starting())
+            super()._set_native_id()
 
-@relies_on("_daemonic")
-def test_thread_daemon_flag(monkeypatch):
-    """_rpc/sync/loop_lender.py: threads that are started on a borrowed loop are daemons."""
-    monkeypatch.setattr(threading.current_thread(), "_daemonic", True)
-    assert threading.Thread().daemon
+    seen = []
+    thread = Probe(target=lambda: seen.append(is_starting()))
+    thread.start()
+    thread.join()
+    assert (seen[0], seen[-1], is_starting()) == (True, False, False)
 
 
-@relies_on("_is_owned")
-def test_log_handler_lock_owner():
-    """_base/log/filter.py: detects that the current thread is inside a handler."""
-    lock = logging.Handler().lock
-    assert not lock._is_owned()
-    with lock:
-        assert lock._is_owned()
+@relies_on("_field_defaults")
+def test_named_tuple_defaults():
+    """_cluster/actors/durable/classes.py: documented, in spite of its underscore."""
+    assert namedtuple("Point", "x y", defaults=[1])._field_defaults == {"y": 1}
 
 
 def test_asyncio_runner_frame():

@@ -317,22 +317,6 @@ def attach_asyncio(loop: Any, task: Any) -> None:
         asyncio._enter_task(loop, task)  # noqa: SLF001
 
 
-def run_iteration(loop: Any) -> None:
-    """Run one iteration of an asyncio selector loop: wait for sockets and timers, then call what is ready."""
-    loop._run_once()  # noqa: SLF001
-
-
-def has_callbacks(loop: Any) -> bool:
-    """Return whether an asyncio selector loop has callbacks that are ready to run."""
-    return bool(loop._ready)  # noqa: SLF001
-
-
-def has_due_timer(loop: Any) -> bool:
-    """Return whether the time of an asyncio selector loop's earliest timer has come."""
-    timers = loop._scheduled  # noqa: SLF001
-    return bool(timers) and timers[0].when() <= loop.time()
-
-
 class Block(Protocol):
     """A region of one task that other tasks can interrupt."""
 

@@ -120,3 +120,14 @@ async def close_iterator(iterator: object, whose: str) -> None:
         if not is_silent(error):
             _log.error("closing %s failed", whose, exc_info=True)
         reraise_fatal(error)
+
+
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Return whether a signal handler raised an exception. A handler has its caller's frame as an argument."""
+    trace = error.__traceback__
+    while trace is not None and (inner := trace.tb_next) is not None:
+        for value in inner.tb_frame.f_locals.values():
+            if any(one is trace.tb_frame for one in (value if type(value) is tuple else (value,))):
+                return True
+        trace = inner
+    return False

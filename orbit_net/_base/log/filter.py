@@ -99,8 +99,7 @@ def _has_locked_handler(logger: logging.Logger | None, level: int) -> bool:
     while logger is not None:
         for handler in logger.handlers:
             if handler.lock is not None and level >= handler.level:
-                # A handler that runs the loop itself, in its blocking call, would get its reentrant lock again.
-                if getattr(handler.lock, "_is_owned", bool)() or not handler.lock.acquire(timeout=_HANDLER_WAIT):
+                if not handler.lock.acquire(timeout=_HANDLER_WAIT):
                     return True
                 handler.lock.release()
         logger = logger.parent if logger.propagate else None

@@ -11,6 +11,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._rpc.client.channel import Channel as AsyncChannel
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
+from orbit_net._rpc.sync.loop_thread import current_loop
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class Channel(BlockingResource[AsyncChannel]):
             resolve=resolve,
             balancing=balancing,
         )
-        self._bound = LoopBound("the channel", make, pin=bool(interceptors) or resolver is not None)
+        self._bound = LoopBound("the channel", make)
 
     @property
     def target(self) -> str:
@@ -112,6 +113,10 @@ class Channel(BlockingResource[AsyncChannel]):
         Raises :class:`~orbit_net.errors.ConfigurationError` after :meth:`close`.
         """
         return self._bound.at_home()
+
+    def _here(self) -> AsyncChannel:
+        """Return the async channel of the running loop."""
+        return self._bound.on(current_loop())
 
     def __repr__(self) -> str:
         return f"<sync.Channel of {self._bound.object!r}>"

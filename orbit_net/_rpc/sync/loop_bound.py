@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import socket
 from contextvars import Context
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from orbit_net._base.aio.tasks import Openable
-from orbit_net._rpc.sync.loop_thread import LoopThread, loop_thread
+from orbit_net._rpc.sync.loop_thread import LoopThread, current_loop, running
+from orbit_net._rpc.sync.loops import MAIN, loop_thread, numbered
+from orbit_net._rpc.sync.threads import is_starting
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -17,60 +20,107 @@ if TYPE_CHECKING:
 Kind = TypeVar("Kind", bound=Openable)
 
 
+class _Opened(dict[LoopThread, Kind]):
+    """The open objects by loop, which are closed when this is collected."""
+
+    is_collected = False
+
+    def __del__(self) -> None:
+        self.is_collected = True
+        while self:
+            thread, opened = self.popitem()
+            thread.dismiss(opened)
+
+
 class LoopBound(Generic[Kind]):
     """The result of ``make()``, opened on first use, and closed on request, on garbage collection or at exit.
 
-    A forked process creates and opens a new one. ``name`` appears in errors: "the channel". ``pin`` is that of
-    :meth:`LoopThread.keep`.
+    A forked process creates and opens a new one. So does each further loop, except for a ``server``. ``name`` appears
+    in errors: "the channel".
     """
 
-    def __init__(self, name: str, make: Callable[[], Kind], *, pin: bool = True) -> None:
-        self._pin = pin
+    def __init__(self, name: str, make: Callable[[], Kind], *, server: bool = False) -> None:
+        self._is_server = server
         self._name = name
         self._make = make
         self._object = make()  # now, so that invalid arguments raise here
-        self._thread: LoopThread | None = None
+        self._is_new = True
+        self._opened = _Opened[Kind]()
         self._closed = False
 
     @property
     def object(self) -> Kind:
-        """The async object of this process, for inspection. It may not be open."""
+        """The async object of this process's main loop, for inspection. It may not be open."""
         return self._object
 
     def at_home(self) -> tuple[LoopThread, Kind]:
-        """Return the loop thread and the open object. Raises :class:`ConfigurationError` after :meth:`close`."""
-        thread = loop_thread()
-        if self._thread is not thread:
+        """Return a loop that the caller can wait for, and its open object. Raises :class:`ConfigurationError`."""
+        thread = numbered(MAIN) if self._is_server else loop_thread()
+        if not self._is_server and ((here := current_loop()) is not None or is_starting()):
+            _check_target(here, getattr(self._object, "target", ""))
+        if thread not in self._opened and not self._closed:
+            if self._opened.is_collected:  # by the collection whose finalizer is calling
+                self._opened = _Opened()
             # In an empty context, so that background tasks do not inherit this call's deadline.
             Context().run(thread.run, self._open, thread)
-        if self._closed:
+        return thread, self.on(thread)
+
+    def on(self, thread: LoopThread | None) -> Kind:
+        """Return the object that :meth:`at_home` has opened on a loop."""
+        opened = None if self._closed or thread is None else self._opened.get(thread)
+        if opened is None:
             raise ConfigurationError(f"{self._name} is closed; create a new one")
-        return thread, self._object
+        return opened
 
     async def _open(self, thread: LoopThread) -> None:
         # Two threads may race here. Opening a channel or server never suspends, so this is atomic.
-        if self._thread is thread or self._closed:
+        if thread in self._opened or self._closed:
             return
-        if self._thread is not None:
-            self._object = self._make()
-        await self._object.open()
-        thread.keep(self._object, pin=self._pin)
-        self._thread = thread
+        is_main = thread is numbered(MAIN)
+        opened = self._object if is_main and self._is_new else self._make()
+        if is_main:
+            self._object, self._is_new = opened, False
+        await opened.open()
+        thread.resources[opened] = None
+        self._opened[thread] = opened
+        if self._closed:  # by another thread, which may have missed it
+            thread.dismiss(opened)
 
     def close(self) -> None:
-        """Close the object and wait for that. Idempotent, and allowed before it was opened."""
+        """Close the objects, and wait for that where possible. Idempotent, and allowed before any was opened."""
         self._closed = True
-        if self._thread is not None and self._thread.gone is None:
-            self._thread.run(self._close, self._thread)
+        for thread, opened in self._opened.copy().items():
+            if thread.gone is None and thread.can_be_awaited():
+                thread.run(_close, thread, opened)
+            else:
+                thread.dismiss(opened)
 
-    async def _close(self, thread: LoopThread) -> None:
-        await self._object.aclose()
-        thread.forget(self._object)
 
-    def __del__(self) -> None:
-        thread = getattr(self, "_thread", None)  # unset if make() raised
-        if thread is not None and not self._closed:
-            thread.dismiss(self._object)
+async def _close(thread: LoopThread, opened: Openable) -> None:
+    await opened.aclose()
+    thread.resources.pop(opened, None)
+
+
+def _check_target(here: LoopThread | None, target: str) -> None:
+    """Raise :class:`ConfigurationError` if a target's server runs on a loop that the call would block.
+
+    Without ``here``, the caller is a thread whose start any loop may be waiting for.
+    """
+    for loop in running.copy():
+        for resource in loop.resources.copy() if here is None or loop.is_blocked_by(here) else ():
+            if any(_may_reach(target, served) for served in getattr(resource, "_addresses", ())):
+                raise ConfigurationError(
+                    f"a blocking call to {target} cannot be made in the event loop that runs its server, where async "
+                    "handlers and some finalizers run; make it in another thread, or await orbit_net.client"
+                )
+
+
+def _may_reach(target: str, served: str) -> bool:
+    host, _, port = served.rpartition(":")
+    if not port.isdigit():  # a Unix socket
+        return target.rpartition(":")[2].lstrip("/") == port.lstrip("/")
+    names = (host, "localhost", "127.0.0.1", "[::1]", "[::]", "0.0.0.0", socket.gethostname())
+    return target.endswith(tuple(f"{name}:{port}" for name in names))
 
 
 class BlockingResource(Generic[Kind]):

@@ -32,40 +32,28 @@ class Operation(Generic[Result]):
     __slots__ = (
         "_args",
         "_cancelled",
-        "_done",
         "_error",
         "_function",
-        "_lock",
         "_result",
         "_scope",
         "_seconds",
-        "_threads",
         "context",
+        "lock",
     )
 
     def __init__(self, function: Callable[..., Awaitable[Result]], args: tuple[Any, ...], threads: Threads) -> None:
         self.context = copy_context()
         self._function = function
         self._args = args
-        self._threads = threads
-        self._lock = threads.new_lock()
-        self._lock.acquire()
-        self._done = False
+        self.lock = threads.new_lock()
+        """Held until the operation has ended."""
+        self.lock.acquire()
         self._seconds = _seconds_left()
         self._scope: anyio.CancelScope | None = None
         self._cancelled = False
         self._error: BaseException | None = None
 
     # --- called by the waiting thread ---
-
-    def wait(self) -> None:
-        """Wait until the operation ends. Raises only exceptions from signal handlers."""
-        if not self._done:
-            self._threads.acquire(self._lock)
-
-    def is_done(self) -> bool:
-        """Return whether the operation has ended."""
-        return self._done
 
     def result(self) -> Result:
         """Return the result or raise the exception. Call it once."""
@@ -78,31 +66,25 @@ class Operation(Generic[Result]):
 
     # --- called on the loop ---
 
-    async def run(self, scope: anyio.CancelScope) -> bool:
-        """Run the operation in ``scope`` and store its outcome. Return False if the loop's shutdown cancelled it."""
+    async def run(self) -> bool:
+        """Run the operation and store its outcome. Return False if the loop's shutdown cancelled it."""
         if self._cancelled:
             return True  # a cancel scope would not stop a function that never suspends
         claim_for_asyncio()
         if self._seconds is not None:
             inherited_deadline.set(anyio.current_time() + self._seconds)
-        self._scope = scope
-        try:
-            self._result = await self._function(*self._args)
-        except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
-            if not scope.cancel_called:  # a cancelled operation has no waiting caller
-                if is_loop_shutdown(error):
-                    return False
-                self._error = error
-        finally:
-            self._scope = None
+        with anyio.CancelScope() as scope:
+            self._scope = scope
+            try:
+                self._result = await self._function(*self._args)
+            except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
+                if not scope.cancel_called:  # a cancelled operation has no waiting caller
+                    if is_loop_shutdown(error):
+                        return False
+                    self._error = error
+            finally:
+                self._scope = None
         return True
-
-    def end(self, error: BaseException | None = None) -> None:
-        """Wake the waiting thread, with ``error`` if one is given."""
-        if not self._done:
-            self._error = error or self._error
-            self._done = True
-            self._lock.release()
 
     def cancel(self) -> None:
         """Cancel the operation, or keep it from starting."""

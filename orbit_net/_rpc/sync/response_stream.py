@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.stub import CallFacts
+from orbit_net._rpc.sync.on_drop import OnDrop
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -34,8 +36,6 @@ class ResponseStream(CallFacts, Generic[Reply]):
     thread may receive at a time.
     """
 
-    _closed = True  # for __del__, if __init__ is interrupted
-
     def __init__(self, thread: LoopThread, call: AsyncStream[Any, Reply], owner: object) -> None:
         super().__init__(call)
         self._thread = thread
@@ -43,6 +43,7 @@ class ResponseStream(CallFacts, Generic[Reply]):
         self._arrived: deque[Reply | None] = deque()
         self._error: BaseException | None = None
         self._closed = False
+        self._on_drop = OnDrop(partial(_close, thread, call))
 
     def _run(self, function: Callable[..., Awaitable[Result]], *args: Any) -> Result:
         return self._thread.run(function, *args, interrupted=self._call.close)
@@ -84,8 +85,8 @@ class ResponseStream(CallFacts, Generic[Reply]):
     def close(self) -> None:
         """Cancel the call if it is still open. Thread-safe and idempotent; does not wait."""
         if not self._closed:
-            with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
-                self._thread.call_soon(self._call.close)
+            _close(self._thread, self._call)
+            self._on_drop.disarm()
             self._closed = True
 
     def cancel(self) -> None:
@@ -100,8 +101,10 @@ class ResponseStream(CallFacts, Generic[Reply]):
     ) -> None:
         self.close()
 
-    def __del__(self) -> None:
-        self.close()
-
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._call!r}>"
+
+
+def _close(thread: LoopThread, call: AsyncStream[Any, Any]) -> None:
+    with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
+        thread.call_soon(call.close)

@@ -123,7 +123,7 @@ class Stub:
         try:
             thread.begin(operation)
             queue.feed(requests)
-            operation.wait()
+            thread.wait(operation)
         except BaseException:
             thread.cancel(operation)
             raise
@@ -165,22 +165,24 @@ class Stub:
         if requests is None:
             return self._open(ClientStream[Request, Reply], make)
         check_requests(requests, request_type, (Iterable,))
-        messages = RequestThread(self.channel.at_home()[0], requests)
+        thread, _ = self.channel.at_home()
+        messages = RequestThread(thread, requests)
 
         async def send(call: AsyncStream[Request, Reply]) -> None:
             await call.send_request()
             call.start_sender(messages)
 
-        return self._open(ResponseStream[Reply], make, send)
+        return self._open(ResponseStream[Reply], make, send, thread)
 
     def _open(
         self,
         kind: Callable[[LoopThread, AsyncStream[Request, Reply], Channel], Stream],
         make: Callable[[], AsyncStream[Request, Reply]],
         begin: Callable[[AsyncStream[Request, Reply]], Awaitable[object]] | None = None,
+        chosen: LoopThread | None = None,
     ) -> Stream:
         """Start a call that outlives this method, await ``begin(call)``, and wrap it in the stream class ``kind``."""
-        thread, _ = self.channel.at_home()
+        thread = chosen or self.channel.at_home()[0]
         calls: list[AsyncStream[Request, Reply]] = []
 
         async def open_call() -> None:
@@ -217,13 +219,13 @@ class BlockingStub(AsyncStub):
 
 
 class _ChannelProxy:
-    """A proxy for the async channel, which is replaced in a forked process."""
+    """A proxy for the async channel, which differs by loop and is replaced in a forked process."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
 
     def request(self, *args: Any, **options: Any) -> AsyncStream[Any, Any]:
-        return self._channel.at_home()[1].request(*args, **options)
+        return self._channel._here().request(*args, **options)  # noqa: SLF001 - not public
 
 
 def _reply(call: AsyncStream[Any, Reply], reply: Reply) -> Reply:

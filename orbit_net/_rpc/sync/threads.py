@@ -6,7 +6,9 @@ Everything in :mod:`threading` is looked up when it is used, because patching ma
 from __future__ import annotations
 
 import _thread
+import inspect
 import selectors
+import socket
 import sys
 import threading
 import time
@@ -14,19 +16,21 @@ from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
+from orbit_net._base.aio.user_errors import is_from_signal_handler
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
 
 _WAIT_SLICE: Final = 0.1
-"""Seconds per lock wait in the main thread. Ctrl-C does not interrupt a wait that starts at the same moment, or any
-wait on Windows; it is then noticed between two waits.
+"""Seconds per lock wait. An exception from another thread is noticed only between two waits. So is Ctrl-C on Windows,
+or if the wait starts at the same moment.
 """
 _POLL: Final = 0.002
 """Seconds between two checks by a greenlet that waits for a native thread."""
@@ -40,10 +44,14 @@ def _is_patched() -> bool:
     )
 
 
-def is_anything_patched() -> bool:
-    """Return whether gevent or eventlet has patched any module. Their selectors and sockets belong to one thread."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    return bool((gevent and gevent.is_anything_patched()) or (eventlet and eventlet.already_patched))
+def is_starting() -> bool:
+    """Return whether this thread is still in its start-up code, where a finalizer may run while its starter waits."""
+    starting = threading._limbo  # type: ignore[attr-defined]  # noqa: SLF001
+    frame = inspect.currentframe() if starting else None
+    while frame is not None and frame.f_back is not None:
+        frame = frame.f_back
+    thread = None if frame is None else frame.f_locals.get("self")
+    return isinstance(thread, threading.Thread) and thread in starting
 
 
 class Threads:
@@ -53,6 +61,7 @@ class Threads:
         self._green = _is_patched()
         self._start = _thread.start_new_thread
         self._frozen = False
+        self._helpers: set[int] = set()
         self._never = threading.Lock()
         self._never.acquire()
         self.new_lock: Callable[[], threading.Lock] = threading.Lock
@@ -77,31 +86,51 @@ class Threads:
             # Patched meanwhile: threading no longer knows this thread, and would raise KeyError at its end.
             self._never.acquire()
 
-    def acquire(self, lock: threading.Lock, timeout: float | None = None) -> bool:
-        """Wait for a lock of :attr:`new_lock`, while signal handlers and other greenlets run. False on timeout."""
+    def start_indirectly(self, function: Callable[[], object], failed: Callable[[RuntimeError], object]) -> None:
+        """Like :meth:`start`, but unlike ``Thread.start`` safe for a caller that may be interrupted anywhere."""
+
+        def start() -> None:
+            try:
+                self.start(function)
+            except RuntimeError as error:
+                failed(error)
+
+        try:
+            self._start(start if self.native else function, ())
+        except RuntimeError as error:
+            if is_from_signal_handler(error):
+                raise
+            failed(error)
+
+    def is_helper(self) -> bool:
+        """Return whether this is a thread of the loop's executor, outside the application's jobs."""
+        return bool(self._helpers) and self.get_ident() in self._helpers
+
+    def acquire(self, lock: threading.Lock, timeout: float = inf, unless: Callable[[], object] = bool) -> bool:
+        """Wait for a lock of :attr:`new_lock`, while signal handlers and other greenlets run.
+
+        Return False on timeout, or once ``unless()`` is true, which is checked a few times per second.
+        """
         polling = not self._green and _is_patched()
-        main = self.get_ident() == threading.main_thread().ident  # signals go to the main thread only
-        step = _POLL if polling else _WAIT_SLICE if main else threading.TIMEOUT_MAX if timeout is not None else -1
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while True:
-            if deadline is not None:
-                step = min(step, deadline - time.monotonic())
-                if step <= 0:
-                    return lock.acquire(blocking=False)
+        step, deadline = _POLL if polling else _WAIT_SLICE, time.monotonic() + timeout
+        while (step := min(step, deadline - time.monotonic())) > 0 and not unless():
             if lock.acquire(blocking=False) if polling else lock.acquire(timeout=step):
                 return True
             if polling:
                 time.sleep(step)
+        return lock.acquire(blocking=False)
 
-    def run_loop(self, main: Callable[[], Awaitable[None]], new_loop: Callable[[], Any] | None = None) -> None:
-        """Run ``main()`` on a new asyncio event loop in this thread. Native threads get it from ``new_loop()``."""
+    def run_loop(self, main: Callable[[], Awaitable[None]]) -> None:
+        """Run ``main()`` on a new asyncio event loop in this thread."""
 
         async def with_executor() -> None:
-            running_loop().set_default_executor(_Executor(self._start))
+            running_loop().set_default_executor(_Executor(self._start, self._helpers, self.get_ident))
             await main()
 
         if not self._green:
-            anyio.run(with_executor, backend_options={"loop_factory": new_loop})
+            # Not the application's loop policy, which may give a loop that is shared or patched.
+            factory = None if sys.platform == "win32" else asyncio_module().SelectorEventLoop
+            anyio.run(with_executor, backend_options={"loop_factory": factory})
             return
         outer = _LoopState()
         try:
@@ -167,10 +196,13 @@ class _Executor(ThreadPoolExecutor):
     threads also fail when they end after patching, or as greenlets in a forked child.
     """
 
-    def __init__(self, start: Callable[..., object]) -> None:
+    def __init__(self, start: Callable[..., object], helpers: set[int], get_ident: Callable[[], int]) -> None:
         super().__init__()
+        self._helpers = helpers
+        """The threads whose work a call may be waiting for."""
+        self._get_ident = get_ident
         self._start = start
-        self._jobs: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
+        self._jobs: deque[tuple[Future[Any], partial[Any]]] = deque()
         self._workers = 0
         self._lock = threading.Lock()
 
@@ -189,14 +221,25 @@ class _Executor(ThreadPoolExecutor):
         return future
 
     def _work(self) -> None:
+        ident = self._get_ident()
+        self._helpers.add(ident)
         while True:
             with self._lock:
                 if not self._jobs:
                     self._workers -= 1
-                    return
+                    break
                 future, job = self._jobs.popleft()
             if future.set_running_or_notify_cancel():
                 try:
-                    future.set_result(job())
+                    future.set_result(self._run(job, ident))
                 except BaseException as error:  # noqa: BLE001 - the future carries it
                     future.set_exception(error)
+        self._helpers.discard(ident)
+
+    def _run(self, job: partial[Any], ident: int) -> Any:
+        if job.func is not socket.getaddrinfo:
+            self._helpers.discard(ident)
+        try:
+            return job()
+        finally:
+            self._helpers.add(ident)

@@ -342,25 +342,6 @@ def test_a_wrong_channel_is_refused():
         sync.Channel("dns://")
 
 
-def test_the_loop_itself_cannot_block():
-    """A handler or an interceptor would wait for itself: it is told so, and what to do instead."""
-
-    class Nested(Echo):
-        async def unary(self, request):
-            with pytest.raises(ConfigurationError, match=r"await the calls of orbit_net\.client there"):
-                stub.unary(request)
-            return b"told"
-
-    async def blocking(call, proceed):
-        stub.unary(b"x")
-
-    with serving(Nested()) as stub:
-        assert stub.unary(b"x") == b"told"
-    with serving(interceptors=[blocking]) as stub:
-        with pytest.raises(ConfigurationError, match=r"await the calls of orbit_net\.client there"):
-            stub.unary(b"x")
-
-
 @pytest.mark.anyio
 async def test_in_a_running_loop(echo):
     """As in the cell of a notebook: the loop stands still meanwhile, and the call is answered."""

@@ -7,14 +7,14 @@ from queue import SimpleQueue
 
 import pytest
 
-from orbit_net._rpc.sync.loop_thread import loop_thread
+from orbit_net._rpc.sync.loops import loop_thread
 from orbit_net._rpc.sync.threads import _MAX_WORKERS, _Executor, _LoopState
 from support.patience import HANG
 
 
 def test_executor_queues_jobs_beyond_its_threads():
     started = []
-    executor = _Executor(lambda work, _: started.append(work))
+    executor = _Executor(lambda work, _: started.append(work), set(), int)
     futures = [executor.submit(abs, -number) for number in range(100)]
     assert len(started) == _MAX_WORKERS
     for work in started:
@@ -27,7 +27,7 @@ def test_executor_runs_the_job_itself_when_no_thread_can_start():
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     with pytest.raises(ZeroDivisionError):
-        _Executor(start).submit(divmod, 1, 0).result(0)
+        _Executor(start, set(), int).submit(divmod, 1, 0).result(0)
 
 
 def test_loop_does_not_wait_for_a_handler_that_the_caller_holds():

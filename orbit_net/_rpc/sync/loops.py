@@ -1,0 +1,120 @@
+"""The event loops of :mod:`orbit_net.sync` in this process: which one a caller uses, and their end at exit and fork.
+
+Nearly all calls use the main loop. Finalizers, however, run in whichever thread the collector interrupts, and that may
+be a thread for which the main loop waits, or its own. Their calls use a further loop.
+"""
+
+from __future__ import annotations
+
+import atexit
+import sys
+import threading
+from contextlib import suppress
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+import anyio.lowlevel
+
+from orbit_net._base.fork import call_in_child
+from orbit_net._base.log.filter import avoid_locked_handlers
+from orbit_net._rpc.sync.loop_thread import LoopThread, current_loop, running
+from orbit_net._rpc.sync.threads import is_starting
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+MAIN: Final = 0
+SERVERS: Final = -1
+"""The loop of grpcio's servers. It waits for the locks of their thread pools, so it must not run calls."""
+_MAX_LOOPS: Final = 8
+
+# A finalizer may call while its thread is importing, and the loop would then wait for that import. So everything
+# that a call needs is imported here.
+for _name in ("anyio._backends._asyncio", "encodings.idna"):
+    import_module(_name)
+
+_loops: Final[dict[tuple[int, int], LoopThread]] = {}
+"""By number and generation. A loop that has failed stays, and the next generation replaces it."""
+_inherited: Final[list[LoopThread]] = []
+"""The loops of parent processes. Kept alive, because collecting their connections would send GOAWAY on sockets that
+belong to the parent.
+"""
+_has_ended = False
+
+
+def numbered(number: int) -> LoopThread:
+    """Return one of this process's loops. Its thread starts on first use, and again after a fork."""
+    generation = 0
+    while (loop := _loops.get((number, generation))) is not None and loop.abandoned:
+        generation += 1
+    if loop is not None:
+        return loop
+    if _has_ended or sys.is_finalizing():
+        raise ConfigurationError("there is no event loop for a blocking call: the program is exiting")
+    return _loops.setdefault((number, generation), LoopThread())
+
+
+def loop_thread() -> LoopThread:
+    """Return the first loop that the calling thread can wait for. Raises :class:`ConfigurationError`."""
+    for number in range(MAIN + is_starting(), _MAX_LOOPS):
+        loop = numbered(number)
+        if loop.can_be_awaited() and not loop.threads.is_helper():
+            return loop
+    raise ConfigurationError(f"blocking calls are nested more than {_MAX_LOOPS} deep, as by an interceptor that calls")
+
+
+def _thread_starter() -> Callable[..., object] | None:
+    loop = current_loop()
+    return None if loop is None else loop.threads.start
+
+
+class _Exit:
+    """Ends the loops after all ``atexit`` hooks, since any of them may make calls: that of :mod:`logging` does.
+
+    No hook can ask to run last. But CPython releases the hooks after it has called them all, while threads still run.
+    """
+
+    _exiting = False
+
+    def __call__(self) -> None:
+        if sys.implementation.name == "cpython":
+            self._exiting = True
+        else:
+            _end()
+            _loops.clear()  # a later hook starts another loop, in which its channel connects again
+
+    def __del__(self) -> None:
+        global _has_ended
+        if self._exiting:
+            _has_ended = True
+            _end()
+
+
+def _end() -> None:
+    with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the graceful close
+        for key in sorted(_loops.copy()):
+            _loops[key].end()
+
+
+def _start_before_exit() -> None:
+    with suppress(ConfigurationError):
+        numbered(MAIN).run(anyio.lowlevel.checkpoint)
+
+
+def _after_fork() -> None:
+    for loop in _loops.values():
+        _inherited.append(loop)
+        loop.threads.freeze()
+        loop.abandon("the event loop belongs to the parent of this forked process; start a new call")
+    _loops.clear()
+    running.clear()
+
+
+avoid_locked_handlers(_thread_starter)
+atexit.register(_Exit())
+call_in_child(_after_fork)
+if sys.version_info[:2] == (3, 12):
+    # This version starts no thread in an atexit hook, where a program may make its first call.
+    with suppress(RuntimeError):  # imported while the program exits
+        threading._register_atexit(_start_before_exit)  # type: ignore[attr-defined]  # noqa: SLF001

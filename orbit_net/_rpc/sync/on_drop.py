@@ -1,0 +1,33 @@
+"""A finalizer that can be removed. Python discards the exception of a signal handler that interrupts a finalizer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Disarmed:
+    """An :class:`OnDrop` that does nothing any more."""
+
+    __slots__ = ("_action",)
+
+    def __init__(self, action: Callable[[], object] = int) -> None:
+        self._action = action
+
+    def disarm(self) -> None:
+        """Run no code when this object is collected."""
+        self.__class__ = Disarmed
+
+
+class OnDrop(Disarmed):
+    """Calls ``action()`` when it is collected, with the only object that refers to it.
+
+    A weak reference's callback would run before the finalizers of other garbage, which may still use that object.
+    """
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        getattr(self, "_action", int)()  # unset if the constructor was interrupted
