@@ -64,7 +64,7 @@ class _Running:
     """A running handler. It replaces the call's cancel scope, and on trio simply cancels ``scope``."""
 
     forgiven = False
-    """Whether the cancellation was one-shot, so that the task can be reused for another call."""
+    """Whether the cancellation was one-shot, so that it ends the handler but not the rest of its task."""
 
     def __init__(self, scope: CancelScope, _: float) -> None:
         self._scope = scope

@@ -133,7 +133,18 @@ class TaskOwner(Openable):
         """Run ``task(*args)`` until it ends or the owner is closed. Does not block."""
         self._start(task, args)
 
-    def _start(self, task: Callable[..., Coroutine[Any, Any, Any]], args: tuple[Any, ...]) -> anyio.CancelScope:
+    def start_with_fallback(
+        self, task: Callable[..., Coroutine[Any, Any, Any]], fallback: Callable[..., object], *args: Any
+    ) -> None:
+        """Do what :meth:`start_soon` does, but call ``fallback(*args)`` if asyncio cancels the task before it runs."""
+        self._start(task, args, fallback)
+
+    def _start(
+        self,
+        task: Callable[..., Coroutine[Any, Any, Any]],
+        args: tuple[Any, ...],
+        fallback: Callable[..., object] | None = None,
+    ) -> anyio.CancelScope:
         self.check_home()
         scope = self._new_scope()
         if self._stopping:
@@ -148,7 +159,7 @@ class TaskOwner(Openable):
             self._tasks[scope] = started
             if hasattr(started, "add_done_callback"):
                 # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
-                started.add_done_callback(partial(self._never_ran, scope))
+                started.add_done_callback(partial(self._never_ran, scope, fallback, args))
         return scope
 
     async def _run(
@@ -166,10 +177,14 @@ class TaskOwner(Openable):
         finally:
             self._note_end(scope)
 
-    def _never_ran(self, scope: anyio.CancelScope, _: object) -> None:
+    def _never_ran(
+        self, scope: anyio.CancelScope, fallback: Callable[..., object] | None, args: tuple[Any, ...], _: object
+    ) -> None:
         if scope in self._tasks:
             self._cancelled_by_loop = self._cancelled_by_loop or self._running
             self._note_end(scope)
+            if fallback is not None:
+                fallback(*args)
 
     def _note_end(self, scope: anyio.CancelScope) -> None:
         del self._tasks[scope]

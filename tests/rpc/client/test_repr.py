@@ -54,10 +54,10 @@ async def test_a_server():
     assert repr(server) == "<Server new on no address, 0 connections, None>"
     async with server:
         [target] = await server.listen("127.0.0.1:0")
-        assert repr(server) == f"<Server open on {target}, 0 connections, <HandlerPool 0 busy, 0 idle>>"
+        assert repr(server) == f"<Server open on {target}, 0 connections, <HandlerPool 0 busy>>"
         server._draining = True
         assert repr(server).startswith("<Server draining on")
-    assert repr(server) == f"<Server closed on {target}, 0 connections, <HandlerPool 0 busy, 0 idle>>"
+    assert repr(server) == f"<Server closed on {target}, 0 connections, <HandlerPool 0 busy>>"
 
 
 async def test_a_call():

@@ -156,9 +156,8 @@ async def test_calls_that_are_cancelled_at_random():
         assert await stub.unary(b"y00") == b"y00"
         ours, _ = await one_connection(server, channel)
         assert ours.wire.window.size == ours.wire.window.available + ours.wire.window.owed - ours.wire.window.lent
-        workers = len(server._handler_pool._idle)
         await turns(10)
-        assert len(anyio.get_running_tasks()) <= idle_tasks + workers + 10  # the connection's, each side
+        assert len(anyio.get_running_tasks()) <= idle_tasks + 10  # the connection's, each side
         assert len(channel.timers._heap) < 200
         assert len(server.timers._heap) < 200
     print(counts)

@@ -1,26 +1,29 @@
-"""The tasks that run handlers: reused, yet each handler in a context and a cancel scope of its own."""
+"""Each handler runs in a task, a context and a cancel scope of its own."""
 
+import asyncio
 from contextvars import ContextVar
 
 import anyio
 import anyio.lowlevel
 import pytest
 
-from orbit_net._rpc.server.server import _MAX_IDLE, HandlerPool
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._rpc.server.server import HandlerPool
 from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
-from support.settle import assert_no_leaks, turns, until
+from support.settle import assert_no_leaks, until
 
 pytestmark = pytest.mark.anyio
+asyncio_only = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 
 variable = ContextVar("variable", default="unset")
 
 
 class Job:
-    """Notes what happened to it, and is the writer of its own answers."""
+    """A call that records what happens to it, and is its own writer."""
 
     def __init__(self, work=None):
         self.writer = self
@@ -28,14 +31,12 @@ class Job:
         self.scope = None
         self.cancelled = False
         self.closed = 0
-        self.begun = False
+        self.started = False
         self.work = work
-        self.task = None
 
     async def run(self):
         assert self.corked
-        self.begun = True
-        self.task = self.scope  # each task has one, and what is kept is not mistaken for what comes after it
+        self.started = True
         if self.work is not None:
             await self.work()
 
@@ -51,86 +52,89 @@ class Job:
 
 
 @pytest.fixture
-async def workers():
-    """Workers in a task group of their own."""
-    async with anyio.create_task_group() as tasks:
+async def handlers():
+    async with TaskOwner("a server") as tasks:
         yield HandlerPool(tasks)
-        tasks.cancel_scope.cancel()
 
 
-async def test_a_worker_is_reused(workers):
-    """The next job runs in the task of the one before."""
-    jobs = [Job() for _ in range(5)]
+async def test_cancelling_a_scope_closes_only_its_call(handlers):
+    first, second = jobs = Job(anyio.sleep_forever), Job(anyio.sleep_forever)
     for job in jobs:
-        workers.submit(job)
-        await until(lambda job=job: job.closed)
-    assert len({job.task for job in jobs}) == 1
-    assert repr(workers) == "<HandlerPool 0 busy, 1 idle>"
-
-
-async def test_many_jobs_at_once(workers):
-    """Each job has a task; only so many of them are kept."""
-    gate = anyio.Event()
-    jobs = [Job(gate.wait) for _ in range(_MAX_IDLE + 50)]
-    for job in jobs:
-        workers.submit(job)
-    await until(lambda: all(job.begun for job in jobs))
-    assert workers.busy == len(jobs)
-    gate.set()
-    await until(lambda: all(job.closed for job in jobs))
-    await turns(3)
-    assert repr(workers) == f"<HandlerPool 0 busy, {_MAX_IDLE} idle>"
-
-
-async def test_a_cancelled_worker_retires(workers):
-    """Cancelling a job's scope ends its task; the next job gets a new one."""
-    first, second = Job(anyio.sleep_forever), Job()
-    workers.submit(first)
-    await until(lambda: first.begun)
+        handlers.submit(job)
+    await until(lambda: first.started and second.started)
+    assert handlers.busy == 2
     first.scope.cancel()
     await until(lambda: first.closed)
-    assert repr(workers) == "<HandlerPool 0 busy, 0 idle>"
-    workers.submit(second)
-    await until(lambda: second.closed)
-    assert second.task is not first.task
-    assert first.closed == second.closed == 1
+    assert (first.closed, first.scope, second.closed, handlers.busy) == (1, None, 0, 1)
 
 
-async def test_a_scope_that_is_cancelled_after_the_job(workers):
-    """A job that ended leaves no scope to cancel: the worker that it had is not disturbed."""
-    first, second = Job(), Job(anyio.sleep_forever)
-    workers.submit(first)
-    await until(lambda: first.closed)
-    assert first.scope is None
-    workers.submit(second)
-    await until(lambda: second.begun)
-    second.scope.cancel()
-    await until(lambda: second.closed)
-
-
-async def test_a_job_that_is_cancelled_before_it_begins(workers):
-    """It is closed and never run."""
+async def test_call_that_is_reset_before_it_starts_is_closed_and_never_run(handlers):
     job = Job()
-    workers.submit(job)
+    handlers.submit(job)
     job.cancelled = True
     await until(lambda: job.closed)
-    assert not job.begun
+    assert not job.started
 
 
-@pytest.mark.parametrize("resting", [False, True])
-async def test_the_end_of_the_group(resting):
-    """Jobs that were handed in and not begun when the group is cancelled are closed, with new and resting workers."""
+async def test_closing_the_server_closes_a_call_that_has_not_started():
     job = Job(anyio.sleep_forever)
-    async with anyio.create_task_group() as tasks:
-        workers = HandlerPool(tasks)
-        if resting:
-            other = Job()
-            workers.submit(other)
-            await until(lambda: other.closed)
-        workers.submit(job)
-        tasks.cancel_scope.cancel()
-    assert job.closed == 1
-    assert workers.busy == 0
+    async with TaskOwner("a server") as tasks:
+        handlers = HandlerPool(tasks)
+        handlers.submit(job)
+    assert (job.closed, handlers.busy) == (1, 0)
+
+
+@asyncio_only
+async def test_call_whose_task_is_cancelled_before_it_runs_is_closed():
+    async with TaskOwner("a server") as tasks:
+        tasks.start_soon(anyio.sleep_forever)
+        handlers, job, before = HandlerPool(tasks), Job(), asyncio.all_tasks()
+        handlers.submit(job)
+        [task] = asyncio.all_tasks() - before
+        task.cancel()
+        await until(lambda: job.closed)
+        assert (job.started, job.closed, handlers.busy) == (False, 1, 0)
+
+
+async def test_each_call_has_its_own_task():
+    tasks = []
+
+    class Recording(Echo):
+        async def unary(self, request):
+            tasks.append(anyio.get_current_task().coro)
+            return request
+
+    async with in_memory(Recording()) as (_, _, stub):
+        for _ in range(3):
+            await stub.unary(b"")
+    assert len(set(tasks)) == 3
+
+
+@asyncio_only
+@pytest.mark.parametrize("finished", [True, False])
+async def test_cancelling_a_handler_task_does_not_affect_another_call(finished):
+    tasks, gates = {}, {b"first": asyncio.Event(), b"second": asyncio.Event()}
+
+    class Sessions(Echo):
+        async def unary(self, request):
+            tasks[request] = asyncio.current_task()
+            await gates[request].wait()
+            return request
+
+    async with in_memory(Sessions()) as (server, channel, stub):
+        first = asyncio.create_task(stub.unary(b"first"))
+        if finished:
+            gates[b"first"].set()
+            await first
+        second = asyncio.create_task(stub.unary(b"second"))
+        await until(lambda: len(tasks) == 2)
+        assert tasks[b"first"].cancel() is not finished
+        if not finished:
+            with pytest.raises(RpcError):
+                await first
+        gates[b"second"].set()
+        assert await second == b"second"
+        await assert_no_leaks(server, channel)
 
 
 class Contextual(Echo):
@@ -145,11 +149,10 @@ class Contextual(Echo):
 
 
 async def test_contexts_are_isolated():
-    """A context variable that one handler sets is not seen by the next, though both run in one task."""
-    async with in_memory(Contextual()) as (server, _, stub):
+    """A context variable that one handler sets is not seen by the next."""
+    async with in_memory(Contextual()) as (_, _, stub):
         for number in range(5):
             assert await stub.unary(b"%d" % number) == b"unset"
-        assert len(server._handler_pool._idle) == 1
 
 
 async def test_contexts_of_handlers_that_alternate():
