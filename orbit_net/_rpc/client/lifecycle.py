@@ -35,7 +35,7 @@ from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._base.observe.topics import CallAudience
     from orbit_net._rpc.client.call_context import CallContext
@@ -101,6 +101,8 @@ class Call:
     recorder: CallRecorder | None = None
     tried: Sequence[Connection] = ()
     """Connections of concurrent attempts: always empty, since retries do not overlap."""
+    picked_context: Callable[[], CallContext] | None = None
+    """For a pooled call: returns the context of the channel that its watcher picked. It has the same timers."""
     _cause: BaseException | None = None
     _retry_state: RetryState | None = None
     _attempt_timeout: AttemptTimeout | None = None
@@ -129,19 +131,23 @@ class Call:
         self.fields = fields
         self.wait_for_ready = wait_for_ready
         self.hash_key = hash_key
-        self._timers = timers = context.timers
-        self._retries = retries = context.retries
-        self.replay = ReplayBuffer(retries.budget)
-        self._source: StreamSource[Any] = context.transport
+        self._timers = context.timers
         self._method = method
         self._retry_policy = retry
         self._watcher = watcher
         if attempt_timeout is not None:
-            self._attempt_timeout = AttemptTimeout(attempt_timeout, timers, self)
+            self._attempt_timeout = AttemptTimeout(attempt_timeout, context.timers, self)
+        self._bind(context, hedged=hedged)
+
+    def _bind(self, context: CallContext, *, hedged: bool) -> None:
+        """Use the transport and the retry budget of a channel. Only valid before the first attempt."""
+        self._retries = retries = context.retries
+        self.replay = ReplayBuffer(retries.budget)
+        self._source: StreamSource[Any] = context.transport
         if hedged:
             from orbit_net._rpc.client.retry.hedging import HedgedCall  # noqa: PLC0415 - few methods are hedged
 
-            self._source = source = HedgedCall(context.transport, timers, retries, method)
+            self._source = source = HedgedCall(context.transport, self._timers, retries, self._method)
             self.hedging = source.stats
 
     @property
@@ -199,6 +205,8 @@ class Call:
         if self._watcher is not None and (rejection := self._watcher.begun()) is not None:
             self._watcher = None
             raise self.error(rejection)
+        if self.picked_context is not None and (context := self.picked_context()).retries is not self._retries:
+            self._bind(context, hedged=self.hedging is not None)
         if self.deadline is not None:
             self._timer = self._timers.add(self.deadline, self)
         self._more = more

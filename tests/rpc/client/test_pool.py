@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import anyio
+import anyio.lowlevel
 import pytest
 
 import orbit_net._rpc.client.pool.connection_pool as pool_module
@@ -429,3 +430,45 @@ async def test_leaving_the_pool():
                 assert repr(stub.channel).startswith(f"<PooledConnection {ONE} of <ConnectionPool ")
     assert failed == [Status.UNAVAILABLE]
     assert not endpoint.members[0].channel.subchannel._connections
+
+
+async def yielding(call, proceed):
+    await anyio.lowlevel.checkpoint()
+    await proceed(call)
+
+
+@pytest.mark.parametrize("interceptors", [[], [yielding]])
+async def test_calls_that_are_created_together_are_spread_over_connections(interceptors):
+    service, settings = Gated(), ServerSettings(max_concurrent_streams=2)
+    async with pooled(service, settings=settings, interceptors=interceptors) as (pool, _):
+        stub = await stub_of(pool)
+        assert await stub.sum([b"1"]) == b"1"  # the pool now knows the server's limit
+
+        async def finish(call):
+            assert await call == b"x"
+
+        async with anyio.create_task_group() as tasks:
+            for call in [stub.unary(b"x") for _ in range(4)]:
+                tasks.start_soon(finish, call)
+            await until(lambda: service.under_way == 4)
+            service.gate.set()
+        assert [channel.tally.succeeded for channel in pool.channels] == [3, 2]
+
+
+async def test_call_outlives_the_connection_that_existed_when_it_was_created(virtual_time):
+    async with pooled(Gated()) as (pool, _):
+        stub = await stub_of(pool)
+        answered, unanswered = stub.sum([b"1"]), stub.unary(b"x", timeout=1)
+        assert await pool.cleanup_idle_connections(0) == 1
+        assert await answered == b"1"
+        with pytest.raises(RpcError) as raised:
+            await unanswered
+        assert raised.value.status is Status.DEADLINE_EXCEEDED
+
+
+async def test_call_that_starts_after_the_pool_has_closed_is_unavailable():
+    async with pooled() as (pool, network):
+        call = (await stub_of(pool)).unary(b"x")
+    with pytest.raises(RpcError) as raised:
+        await call
+    assert (raised.value.status, network.connects) == (Status.UNAVAILABLE, [])

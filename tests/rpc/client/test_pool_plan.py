@@ -1,53 +1,64 @@
-"""The pool's decision, from a picture of its connections."""
+"""The pool's choice of a connection, and its counters."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from orbit_net._rpc.client.pool.plan import ConnectionLoad, Plan, plan
+from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint
 from orbit_net._rpc.client.pool.traffic import ByteCount, EndpointTraffic
-from orbit_net.client import CallTally
+from orbit_net.client import CallTally, TransportConfig
 from orbit_net.status import Status
-
-HOUR = 3_600.0
 
 
 def one(active, capacity=2, created=0.0, last_used=0.0):
-    """Return a connection."""
-    return ConnectionLoad(active, capacity, created, last_used)
+    return Mock(active=active, capacity=lambda: capacity, created=created, tally=CallTally(last_used))
+
+
+def endpoint_of(connections, now, limit=3):
+    config = TransportConfig(max_connections_per_endpoint=limit)
+    endpoint = Endpoint("a:1", SimpleNamespace(clock=lambda: now, breaker=None, config=config))
+    endpoint.members, endpoint._open = list(connections), lambda: "new"
+    return endpoint
 
 
 @pytest.mark.parametrize(
-    ("connections", "expected"),
+    ("active", "expected"),
     [
-        ([], Plan((), 0)),
-        ([one(0)], Plan((), 0)),
-        ([one(1)], Plan((), 0)),
-        ([one(2)], Plan((), 1)),
-        ([one(2), one(1)], Plan((), 1)),
-        ([one(1), one(0)], Plan((), 0)),
-        ([one(2), one(2)], Plan((), 2)),
-        ([one(2), one(3), one(2)], Plan((), 0)),
-        ([one(4), one(3), one(5)], Plan((), 1)),
-        ([one(0, capacity=0)], Plan((), 1)),
+        ([], "new"),
+        ([0], 0),
+        ([1], 0),
+        ([2], "new"),
+        ([2, 1], 1),
+        ([1, 0], 0),
+        ([2, 2], "new"),
+        ([2, 3, 2], 0),
+        ([4, 3, 5], 1),
     ],
 )
-def test_a_call(connections, expected):
-    """It goes to the first connection with room, else to a new one, else, at the limit, to the least busy."""
-    assert plan(connections, 1.0, limit=3, max_age=HOUR, call=True) == expected
+def test_call_gets_the_first_free_connection_then_a_new_one_then_the_least_loaded(active, expected):
+    connections = [one(count) for count in active]
+    assert endpoint_of(connections, 1.0).take() == (expected if expected == "new" else connections[expected])
 
 
-def test_age():
-    """A connection over its age is closed when idle, and otherwise takes no more calls; the limit is for others."""
-    connections = [one(0), one(1), one(0, created=10.0)]
-    assert plan(connections, HOUR, limit=1, max_age=HOUR, call=True) == Plan((0,), 2)
-    assert plan(connections[:2], HOUR, limit=1, max_age=HOUR, call=True) == Plan((0,), 2)
-    assert plan(connections, HOUR - 1, limit=1, max_age=HOUR) == Plan(())
+def test_connection_without_capacity_is_skipped():
+    assert endpoint_of([one(0, capacity=0)], 1.0).take() == "new"
 
 
-def test_idleness():
-    """What has had no calls for long enough is closed, what has calls is not."""
+def test_expired_connection_takes_no_calls_and_is_closed_once_idle():
+    idle, busy, young = connections = [one(0), one(1), one(0, created=10.0)]
+    assert endpoint_of(connections, MAX_AGE - 1, limit=1).take() is idle
+    endpoint = endpoint_of(connections, MAX_AGE, limit=1)
+    assert (endpoint.take(), endpoint.members) == (young, [busy, young])
+    assert [member.close.call_count for member in connections] == [1, 0, 0]
+    assert endpoint_of([busy], MAX_AGE, limit=1).take() == "new"
+
+
+@pytest.mark.parametrize(("max_idle", "closed"), [(10.0, [1, 0, 0]), (0.0, [1, 0, 1])])
+def test_cleanup_closes_only_idle_connections(max_idle, closed):
     connections = [one(0, last_used=5.0), one(1, last_used=0.0), one(0, last_used=6.0)]
-    assert plan(connections, 15.0, limit=3, max_age=HOUR, max_idle=10.0) == Plan((0,))
-    assert plan(connections, 15.0, limit=3, max_age=HOUR, max_idle=0.0) == Plan((0, 2))
+    assert endpoint_of(connections, 15.0).clean_up(max_idle) == sum(closed)
+    assert [member.close.call_count for member in connections] == closed
 
 
 def test_the_moving_average():

@@ -26,6 +26,7 @@ from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
 from orbit_net._rpc.client.pool.stats import PoolStats
 from orbit_net._rpc.client.resolver import resolver_for
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
 
 if TYPE_CHECKING:
@@ -148,6 +149,7 @@ class ConnectionPool(Openable):
             tally=CallStats(),
             clock=clock,
             tasks=self._owner,
+            timers=Timers(),
             make_channel=lambda target: self._channels.make(target),
             is_closed=lambda: self.closed,
         )
@@ -157,6 +159,7 @@ class ConnectionPool(Openable):
         await self._owner.open()
         if self._context.clock is anyio.current_time:
             self._context = replace(self._context, clock=current_backend().clock)  # the same clock, but faster
+        self._owner.start_soon(self._context.timers.run)
         self._owner.start_soon(self._channels.watch)
         self._owner.start_soon(self._clean_up_periodically)
         return self

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.channel import Channel
     from orbit_net._rpc.client.pool.breaker import BreakerPolicy
     from orbit_net._rpc.client.pool.config import TransportConfig
+    from orbit_net._rpc.transport.timers import Timers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +27,7 @@ class PoolContext:
     breaker: BreakerPolicy | None
     tally: CallStats
     clock: Callable[[], float]
+    timers: Timers
     tasks: Tasks
     make_channel: Callable[[str], Channel]
     is_closed: Callable[[], bool]

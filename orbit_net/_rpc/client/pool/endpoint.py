@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -10,7 +12,6 @@ import anyio
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.pool.breaker import CircuitBreaker
-from orbit_net._rpc.client.pool.plan import ConnectionLoad, plan
 from orbit_net._rpc.client.pool.probe import Prober
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
@@ -50,10 +51,6 @@ class Member:
         capacity = self.channel.transport.capacity
         # Without an assumed limit, each of the first calls would open its own connection.
         return _UNKNOWN_CAPACITY if capacity is None else capacity
-
-    def load(self) -> ConnectionLoad:
-        """Return a snapshot of the connection's load and age."""
-        return ConnectionLoad(self.active, self.capacity(), self.created, self.tally.last_used)
 
     def close(self) -> None:
         """Close the connection."""
@@ -110,43 +107,41 @@ class Endpoint:
             self._prober.begin(self.context.tasks)
 
     def take(self) -> Member:
-        """Return the connection for a new call, opening and closing connections as necessary."""
-        members = self.members
-        # Fast path, with the same result as the plan: the oldest has not expired, and one has a free stream.
-        if members and observed.connections is None and self.context.clock() - members[0].created < MAX_AGE:
-            for member in members:
-                if member.active < member.capacity():
-                    return member
-        decided = self._plan(call=True)
-        assert decided is not None
-        return decided
+        """Return the connection for a call that starts now.
+
+        That is the first one with a free stream, so that later ones go idle. If all are full the call gets a new one,
+        up to the limit, and then queues on the least loaded. An expired connection takes no calls and does not count
+        toward the limit, or a long-lived stream could block its replacement.
+        """
+        usable, now = self.members, self.context.clock()
+        if usable and now - usable[0].created >= MAX_AGE:  # the oldest is the first to expire
+            self.clean_up(inf)
+            usable = [member for member in self.members if now - member.created < MAX_AGE]
+        for chosen in usable:
+            if chosen.active < chosen.capacity():
+                break
+        else:
+            if len(usable) < self.context.config.max_connections_per_endpoint:
+                return self._open()
+            chosen = min(usable, key=lambda member: member.active)
+        if observed.connections is not None:
+            self._emit(reused=1)
+        return chosen
 
     def clean_up(self, max_idle: float) -> int:
-        """Close idle and expired connections, and return their number."""
-        before = len(self.members)
-        self._plan(max_idle=max_idle)
-        return before - len(self.members)
-
-    def _plan(self, *, max_idle: float | None = None, call: bool = False) -> Member | None:
-        members = self.members
-        before = len(members)
-        decided = plan(
-            [member.load() for member in members],
-            self.context.clock(),
-            limit=self.context.config.max_connections_per_endpoint,
-            max_age=MAX_AGE,
-            max_idle=max_idle,
-            call=call,
-        )
-        # The plan uses indexes, so append the new member first and remove from the end.
-        chosen = None
-        if decided.use is not None:
-            chosen = members[decided.use] if decided.use < before else self._open()
-        for number in reversed(decided.close):
-            members.pop(number).close()
+        """Close the connections without calls that have expired or been idle for ``max_idle``. Return their number."""
+        now = self.context.clock()
+        unused = [
+            member
+            for member in self.members
+            if not member.active and (now - member.created >= MAX_AGE or now - member.tally.last_used >= max_idle)
+        ]
+        for member in unused:
+            self.members.remove(member)
+            member.close()
         if observed.connections is not None:
-            self._emit(reused=int(decided.use is not None and decided.use < before), closed=len(decided.close))
-        return chosen
+            self._emit(closed=len(unused))
+        return len(unused)
 
     def _emit(self, **counts: int) -> None:
         from orbit_net._rpc.client.state_stats import emit_pool  # noqa: PLC0415 - lazy import
@@ -156,6 +151,8 @@ class Endpoint:
     def _open(self) -> Member:
         context = self.context
         channel = context.make_channel(self.name)
+        # A call may be created on one member and run on another, so its timers must outlive both.
+        channel.context = replace(channel.context, timers=context.timers)
         channel.attach(context.tasks)
         member = Member(channel, context.clock())
         self.members.append(member)

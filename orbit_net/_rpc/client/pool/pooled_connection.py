@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._rpc.client.call import ClientStream
+    from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.pool.connection_pool import ConnectionPool
     from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
     from orbit_net._rpc.http2.metadata import MetadataLike
@@ -31,14 +32,16 @@ _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 
 
 class _PooledCall:
-    """The watcher of one pooled call. It updates the counters and the circuit breaker.
+    """The watcher of one pooled call. It picks the connection, and updates the counters and the circuit breaker.
 
-    ``tally`` is that of its channel, and ``meter`` counts its bytes.
+    ``tally`` is that of its channel, and ``meter`` counts its bytes. Until the call starts, its channel is the one that
+    created it.
     """
 
-    __slots__ = ("_began", "_endpoint", "_member", "_streaming", "_ticket", "meter", "tally")
+    __slots__ = ("_began", "_endpoint", "_member", "_pool", "_streaming", "_ticket", "meter", "tally")
 
-    def __init__(self, endpoint: Endpoint, member: Member, *, streaming: bool) -> None:
+    def __init__(self, pool: ConnectionPool, endpoint: Endpoint, member: Member, *, streaming: bool) -> None:
+        self._pool = pool
         self._endpoint = endpoint
         self._member = member
         self._streaming = streaming
@@ -47,9 +50,15 @@ class _PooledCall:
         self._began: float | None = None
         self._ticket: int | None = None
 
+    def context(self) -> CallContext:
+        """Return the context of the call's channel."""
+        return self._member.channel.context
+
     def begun(self) -> Failure | None:
-        """Count the call, or reject it if the circuit is open."""
-        endpoint = self._endpoint
+        """Pick a connection and count the call, or reject it if the pool is closed or the circuit is open."""
+        if self._pool.closed:
+            return Failure(Status.UNAVAILABLE, "the connection pool is closed")
+        endpoint = self._endpoint = self._pool.endpoint(self._endpoint.name)  # it may have been evicted
         now = endpoint.context.clock()
         if endpoint.breaker is not None:
             self._ticket = endpoint.begin(now)
@@ -57,9 +66,11 @@ class _PooledCall:
                 return Failure(
                     Status.UNAVAILABLE, f"the circuit breaker for {endpoint.name} is open after repeated failures"
                 )
+        # Picked and counted together: calls that are created before any of them starts must see each other's load.
+        member = self._member = endpoint.take()
+        member.active += 1
+        self.tally = member.tally
         self._began = now
-        # Counted here, not in request(): a call that is never started occupies no stream.
-        self._member.active += 1
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
             tally.begun(now)
         return None
@@ -109,13 +120,15 @@ class PooledConnection(CallMaker):
     ) -> ClientStream[Request, Reply]:
         """Create a call on a pooled connection, like :meth:`Channel.request <orbit_net.client.Channel.request>`.
 
-        The pool's ``request_timeout`` limits each attempt of a call with a unary response. While the endpoint's circuit
-        breaker is open, the call fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is
-        closed.
+        The connection is picked when the call starts. The pool's ``request_timeout`` limits each attempt of a call with
+        a unary response. While the endpoint's circuit breaker is open, the call fails with UNAVAILABLE when it starts.
+        Raises :class:`NetworkError` if the pool is closed.
         """
         endpoint = self._pool.endpoint(self.target)
-        member = endpoint.take()
-        return member.channel.request(
+        endpoint.ready()
+        member = endpoint.members[-1]
+        watcher = _PooledCall(self._pool, endpoint, member, streaming=cardinality._value_[1])
+        stream = member.channel.request(
             name,
             cardinality,
             request_type,
@@ -123,9 +136,11 @@ class PooledConnection(CallMaker):
             timeout=timeout,
             deadline=deadline,
             metadata=metadata,
-            watcher=_PooledCall(endpoint, member, streaming=cardinality._value_[1]),
+            watcher=watcher,
             **options,
         )
+        stream._call.picked_context = watcher.context  # noqa: SLF001 - not part of the stream's public API
+        return stream
 
     def __repr__(self) -> str:
         return f"<PooledConnection {without_credentials(self.target)} of {self._pool!r}>"
