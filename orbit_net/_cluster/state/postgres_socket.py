@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.postgres_settings import user_file
+from orbit_net._rpc.transport.socket import tune
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -44,11 +45,11 @@ def open_socket(family: int, address: Any, parameters: Mapping[str, str], timeou
         made.settimeout(timeout)
         is_tcp = family in (socket.AF_INET, socket.AF_INET6)
         if is_tcp:
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(parameters.get("keepalives", 1)) != 0)
+            tune(made, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            tune(made, socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(parameters.get("keepalives", 1)) != 0)
             for name, option in _TCP_OPTIONS.items():
                 if (value := int(parameters.get(name, 0))) > 0 and hasattr(socket, option):
-                    made.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+                    tune(made, socket.IPPROTO_TCP, getattr(socket, option), value)
         made.connect(address)
         if not is_tcp and "requirepeer" in parameters:
             _check_peer(made, parameters["requirepeer"])

@@ -151,12 +151,8 @@ class Acceptor:
 
     async def _adopt(self, accepted: socket, host: str | None, serve: Serve) -> None:
         try:
-            try:
-                prepare_socket(accepted, tcp_keepalive=self._tcp_keepalive)
-            except OSError:
-                accepted.close()  # the client has already disconnected
-            else:
-                await serve(SocketStream(accepted))
+            prepare_socket(accepted, tcp_keepalive=self._tcp_keepalive)
+            await serve(SocketStream(accepted))
         finally:
             self.admission.leave(host)
             self._done()
@@ -197,9 +193,6 @@ class Acceptor:
                 return
             try:
                 prepare(transport, tcp_keepalive=self._tcp_keepalive)
-            except OSError:
-                await transport.aclose()  # the client has already disconnected
-            else:
                 await serve(transport)
             finally:
                 self.admission.leave(host)

@@ -93,7 +93,7 @@ def prepare(stream: ByteStream, *, tcp_keepalive: float | None) -> None:
 
 
 def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
-    """Set TCP_NODELAY and TCP keepalive on a TCP socket. Raises :class:`OSError` if it is disconnected.
+    """Set TCP_NODELAY and TCP keepalive on a TCP socket. An option that the system rejects is skipped.
 
     ``tcp_keepalive`` is the idle time and the probe interval in seconds; None keeps the system's setting. No effect on
     other socket families.
@@ -101,15 +101,26 @@ def prepare_socket(raw: _socket.socket, *, tcp_keepalive: float | None) -> None:
     if raw.family not in (_socket.AF_INET, _socket.AF_INET6):
         return
     # Nagle's algorithm holds a small frame until the last is acknowledged, and the peer delays that by up to 40 ms.
-    raw.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+    tune(raw, _socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
     if tcp_keepalive is not None:
-        raw.setsockopt(_socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
+        tune(raw, _socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
         seconds = max(1, round(tcp_keepalive))
         idle = "TCP_KEEPIDLE" if hasattr(_socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # the name on macOS
         for name, value in ((idle, seconds), ("TCP_KEEPINTVL", seconds), ("TCP_KEEPCNT", _PROBES)):
             option = getattr(_socket, name, None)  # not every system has all of them
             if option is not None:
-                raw.setsockopt(_socket.IPPROTO_TCP, option, value)
+                tune(raw, _socket.IPPROTO_TCP, option, value)
+
+
+def tune(raw: _socket.socket, level: int, option: int, value: int) -> None:
+    """Set a socket option that a connection also works without. A rejection is only logged.
+
+    Some systems define options that they do not implement. If the cause is a lost connection, its next read fails too.
+    """
+    try:
+        raw.setsockopt(level, option, value)
+    except OSError as error:
+        _log.debug("setting socket option %d of level %d failed, continuing without it: %s", option, level, error)
 
 
 async def end_stream(stream: ByteStream) -> None:
