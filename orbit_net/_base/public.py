@@ -1,7 +1,8 @@
-"""A class decorator that sets ``__module__`` to the public import path, so that reprs and pickles show that path."""
+"""A class decorator that gives public values and errors their public import path."""
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import TYPE_CHECKING, ForwardRef, TypeVar
 
 if TYPE_CHECKING:
@@ -11,12 +12,16 @@ Class = TypeVar("Class", bound=type)
 
 
 def set_module(module: str) -> Callable[[Class], Class]:
-    """Make reprs, tracebacks and pickles name ``module`` instead of the file that defines the class.
+    """Declare the public module of a class. Apply it above all other decorators.
 
-    Apply it above all other decorators.
+    Python finds both a pickled class and its source file through ``__module__``, so only one of them can work with a
+    re-exported class. Values and errors get ``module``: their pickles, reprs and tracebacks must not depend on the
+    private layout. All other classes keep the module that defines them, so :func:`inspect.getsource` finds them.
     """
 
     def decorate(cls: Class) -> Class:
+        if not is_value(cls):
+            return cls
         # typing.get_type_hints() looks names up in the module of the class, so tie each annotation to the defining one.
         annotations = vars(cls).get("__annotations__", {})
         for name, annotation in annotations.items():
@@ -24,9 +29,17 @@ def set_module(module: str) -> Callable[[Class], Class]:
             if isinstance(text, str) and text not in _BUILTIN:
                 annotations[name] = ForwardRef(text, is_argument=False, module=cls.__module__, is_class=True)
         cls.__module__ = module
+        if "__firstlineno__" in vars(cls):  # Python 3.13.0 would show that line of the public module as the source
+            delattr(cls, "__firstlineno__")
         return cls
 
     return decorate
+
+
+def is_value(cls: type) -> bool:
+    """Return whether instances are data that a program may pickle: errors, enums, dataclasses, or equal by content."""
+    by_content = any("__eq__" in vars(base) for base in cls.__mro__[:-1])
+    return by_content or issubclass(cls, (BaseException, Enum)) or hasattr(cls, "__dataclass_fields__")
 
 
 # A forward reference compiles its text, which the commonest annotations can do without.

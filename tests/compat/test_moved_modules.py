@@ -5,6 +5,7 @@ module that has it. ``data/pickles-3c412de.txt`` has an expression and its pickl
 """
 
 import base64
+import inspect
 import pickle
 import subprocess
 import sys
@@ -17,6 +18,10 @@ from website.reference import public
 
 import orbit_net.client
 import orbit_net.messaging
+from orbit_net._base.public import is_value
+from orbit_net.actors import Actor
+from orbit_net.client import Channel
+from orbit_net.server import Server
 from support.api_check import read_lines
 
 HERE = Path(__file__).parent
@@ -69,10 +74,11 @@ orbit_net.client.Channel, orbit_net.server.Server
 assert "orbit_net._base.moved" not in sys.modules
 from orbit_net.raft.core.raft import RaftCore
 from orbit_net.client.channel import *
-print(RaftCore, Channel)
+import orbit_net.raft
+print(RaftCore is orbit_net.raft.RaftCore, Channel is orbit_net.client.Channel)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert done.stdout == "<class 'orbit_net.raft.RaftCore'> <class 'orbit_net.client.Channel'>\n"
+    assert done.stdout == "True True\n"
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -83,10 +89,11 @@ def test_pickles_of_an_earlier_release_load():
     for expression, data in rows:
         loaded, expected = pickle.loads(base64.b64decode(data)), eval(expression, namespace)
         assert (type(loaded), repr(loaded)) == (type(expected), repr(expected))
-        assert b"orbit_net._" not in pickle.dumps(loaded), expression
+        if not isinstance(loaded, type) or is_value(loaded):
+            assert b"orbit_net._" not in pickle.dumps(loaded), expression
 
 
-def test_public_classes_show_a_public_module():
+def test_public_values_and_errors_show_a_public_module():
     modules = public()
     wrong = []
     for module, names in modules.items():
@@ -94,10 +101,24 @@ def test_public_classes_show_a_public_module():
             value = getattr(import_module(module), name)
             if not isinstance(value, type) or not value.__module__.startswith("orbit_net"):
                 continue
+            if not is_value(value):
+                continue
             shown = value.__module__
             if shown not in modules or getattr(import_module(shown), value.__name__) is not value:
                 wrong.append(f"{module}.{name} shows {shown}")
     assert wrong == []
+
+
+def test_other_public_classes_have_their_source():
+    values = [getattr(import_module(module), name) for module, names in public().items() for name in names]
+    classes = {one for one in values if isinstance(one, type)}
+    ours = [one for one in classes if one.__module__.startswith("orbit_net._") and not is_value(one)]
+    assert {Channel, Server, Actor} <= set(ours)
+    for one in (Channel, Server, Actor):
+        assert f"class {one.__name__}" in inspect.getsource(one)
+    # getsource() parses the whole file for each class, which is too slow for all of them.
+    for one in ours:
+        assert f"class {one.__name__}" in Path(inspect.getsourcefile(one)).read_text("utf-8"), one
 
 
 def test_annotations_of_public_classes_can_be_evaluated():
