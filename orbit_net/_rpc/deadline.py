@@ -6,13 +6,12 @@ Also has a wrapper that runs callbacks whenever a coroutine resumes and suspends
 from __future__ import annotations
 
 import operator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator, Iterator
+    from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
 
 
 inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
@@ -33,31 +32,71 @@ def detached() -> Iterator[None]:
         inherited_deadline.reset(token)
 
 
-@coroutine
 def in_steps(
     work: Coroutine[Any, Any, None],
     begin: Callable[[], object],
     end: Callable[[], object],
     run: Callable[[Any, Any], Any] = operator.call,
-) -> Generator[Any, Any, None]:
+) -> Awaitable[None]:
     """Await ``work``, calling ``begin()`` before and ``end()`` after each step (from one suspension to the next).
 
-    ``run(step, argument)`` executes a step, for example in another context. ``argument`` is cleared before an exception
-    propagates, or the exception and this frame would form a reference cycle.
+    ``run(step, argument)`` executes a step, for example in another context.
     """
-    step: Any = work.send
-    argument: Any = None
-    while True:
-        begin()
+    return _Steps(work, begin, end, run)
+
+
+class _Steps:
+    """The awaitable of :func:`in_steps`. It is not a generator, which would hide ``work`` from task stack dumps."""
+
+    __slots__ = ("_begin", "_end", "_run", "_work")
+
+    def __init__(
+        self,
+        work: Coroutine[Any, Any, None],
+        begin: Callable[[], object],
+        end: Callable[[], object],
+        run: Callable[[Any, Any], Any],
+    ) -> None:
+        self._work = work
+        self._begin = begin
+        self._end = end
+        self._run = run
+
+    def __await__(self) -> Generator[Any, Any, None]:
+        return self  # type: ignore[return-value]  # it has a generator's methods
+
+    def send(self, value: Any = None) -> Any:
+        """Resume the coroutine for one step."""
+        self._begin()
         try:
-            awaited = run(step, argument)
-        except StopIteration:
-            return
+            return self._run(self._work.send, value)
         finally:
-            argument = None
-            end()
+            del value  # trio sends exceptions too, which would form a reference cycle with this frame
+            self._end()
+
+    __next__ = send
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception inside the coroutine, and run it for one step."""
+        self._begin()
         try:
-            argument = yield awaited
-            step = work.send
-        except BaseException as error:  # noqa: BLE001 - forwarded to the coroutine, cancellation included
-            step, argument = work.throw, error
+            return self._run(self._throw, error)
+        finally:
+            del error
+            self._end()
+
+    def _throw(self, error: tuple[Any, ...]) -> Any:
+        try:
+            return self._work.throw(*error)
+        finally:
+            del error
+
+    def close(self) -> None:
+        """Close the coroutine, which runs its ``finally`` blocks."""
+        with suppress(GeneratorExit, StopIteration):
+            self.throw(GeneratorExit)
+            raise RuntimeError("coroutine ignored GeneratorExit")
+
+    def __getattr__(self, name: str) -> Any:
+        """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""
+        return getattr(self._work, name)

@@ -34,11 +34,14 @@ class HeadCache:
         known = self._requests.get(key)
         if known is None or len(data) - end != int(length or 0):
             return None
-        if not length or length == known.get(b"content-length"):
+        before = known.get(b"content-length") or b""
+        if length == before:
             return known, data[end:]
         headers = [(name, length if name == b"content-length" else value) for name, value in known.headers]
-        request = Request(known.method, b"%s?%s" % (known.path.encode("latin-1"), known.query), headers, known.size)
-        request.plan, request.timeout = known.plan, known.timeout
+        size = known.size + len(length) - len(before)
+        request = Request(known.method, b"%s?%s" % (known.path.encode("latin-1"), known.query), headers, size)
+        if size <= known.size:  # a longer head may exceed the limit that the plan was checked against
+            request.plan, request.timeout = known.plan, known.timeout
         return request, data[end:]
 
 
