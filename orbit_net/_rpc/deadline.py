@@ -63,7 +63,7 @@ class _Steps:
         self._run = run
 
     def __await__(self) -> Generator[Any, Any, None]:
-        return self  # type: ignore[return-value]  # it has a generator's methods
+        return self  # it has a generator's methods
 
     def send(self, value: Any = None) -> Any:
         """Resume the coroutine for one step."""
