@@ -668,6 +668,22 @@ async def test_replacement_is_idempotent(relay):
     assert base._stream_stream is replaced
 
 
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_patched_stubs_give_the_results_of_the_original_methods(relay, monkeypatch):
+    async def results(stub):
+        note = relay.Note(text="a", number=2)
+        found = [await _call(stub, kind, note, timeout=HANG) for kind in ("count", "sum", "chat")]
+        # As a handwritten stub does, with no generator around it.
+        async with aclosing(stub._unary_stream(path, note, relay.Reply)) as replies:
+            return [*found, await anext(replies)]
+
+    async with serving(relay) as (server, _, stub):
+        [path] = [path for path in server._handlers if path.endswith("/Count")]
+        patched = await results(stub)
+        monkeypatch.setattr(compat, "CallMaker", type("NoChannel", (), {}))
+        assert await results(stub) == patched
+
+
 async def test_other_channels_keep_their_method(relay):
     """A stub on a channel that is not ours runs betterproto's own code."""
     asked = []

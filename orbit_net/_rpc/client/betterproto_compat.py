@@ -126,6 +126,10 @@ class _Replies:
             raise StopAsyncIteration
         return message
 
+    async def aclose(self) -> None:
+        """Cancel the call if it is still open, as closing betterproto's generator does."""
+        self._call.close()
+
     def __del__(self) -> None:
         # betterproto has no context manager: after a break, dropping the iterator is the only signal to cancel.
         self._call.close()
