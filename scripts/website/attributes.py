@@ -20,7 +20,10 @@ def share() -> None:
             source = ModuleAnalyzer.for_file(path, path.stem)
             source.analyze()
         for module, name in classes:
-            target = ModuleAnalyzer.for_module(import_module(module).__name__)
+            # Otherwise Sphinx also indexes the private path, once for each module that exports the class.
+            if (public := getattr(import_module(module), name, None)) is not None:
+                public.__module__ = module
+            target = ModuleAnalyzer.for_module(module)
             target.analyze()
             target.attr_docs.update({key: lines for key, lines in source.attr_docs.items() if key[0] == name})
             target.annotations.update({key: text for key, text in source.annotations.items() if key[0] == name})
