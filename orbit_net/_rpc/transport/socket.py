@@ -158,6 +158,8 @@ async def lookup(address: TcpAddress) -> list[TcpAddress]:
     try:
         found = await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
+        if address.host.lower().endswith(".localhost"):  # loopback (RFC 6761 §6.3), which not every libc knows
+            return await lookup(TcpAddress("localhost", address.port))
         raise ConnectError(f"cannot connect to {address}: {error}") from error
     # Already sorted by RFC 6724. The caller interleaves the families.
     return [TcpAddress(str(host), int(port)) for *_, (host, port, *_) in found]
