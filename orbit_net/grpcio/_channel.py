@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -18,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 import anyio
 from grpclib.const import Cardinality
 
-from orbit_net import sync
 from orbit_net._base.fork import reset_in_child
 from orbit_net._rpc.sync.loop_bound import LoopBound
 from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
@@ -28,6 +28,7 @@ from orbit_net._rpc.sync.threads import Threads
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio import _interfaces as base
 from orbit_net.grpcio._common import describe, from_native
+from orbit_net.grpcio._core_channel import CoreChannel
 from orbit_net.grpcio._credentials import Security, security_of
 from orbit_net.grpcio._exchange import CANCELLED, UNSERIALIZABLE, Ending, Exchange, Method
 from orbit_net.grpcio._grpcio_metadata import __version__
@@ -302,6 +303,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
         super().__init__()
         self._exchange = exchange
         self._response: list[Any] = []
+        self._variables = copy_context()  # for the callbacks
 
     def _ending(self, timeout: float | None = None) -> Ending:
         """Wait for the end, and deserialize a unary response, which may still fail the call."""
@@ -361,7 +363,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
         if exchange.ending is not None:
             return False
         self._has_callbacks = True
-        exchange.callbacks.append(callback)
+        exchange.callbacks.append(partial(self._variables.copy().run, callback))
         if self.done():  # in the meantime
             exchange.changed()
         return True
@@ -574,7 +576,7 @@ class _StreamStreamMultiCallable(_MultiCallable, base.StreamStreamMultiCallable)
         return self._start(request_iterator, timeout, metadata, credentials, wait_for_ready, compression)
 
 
-class Channel(sync.Channel, base.Channel):
+class Channel(CoreChannel, base.Channel):
     """A blocking channel. It is also a channel of :mod:`orbit_net.sync`, so native stubs can use it."""
 
     def __init__(self, bound: LoopBound[client.Channel], *, local: bool = False) -> None:
