@@ -9,6 +9,7 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
+from orbit_net.grpcio import _grpcio_metadata
 from orbit_net.grpcio._common import unsupported
 
 if TYPE_CHECKING:
@@ -63,4 +64,7 @@ def install() -> None:
     if _Aliases not in sys.meta_path:
         sys.meta_path.insert(0, _Aliases)
         logging.getLogger("grpc").addHandler(logging.NullHandler())  # grpcio's logger, which programs configure
+    if current is not adapter and hasattr(current, "__version__"):  # a stand-in that was built with --version
+        for module in adapter, _grpcio_metadata:
+            vars(module)["__version__"] = vars(current)["__version__"]
     sys.modules["grpc"] = adapter

@@ -82,6 +82,14 @@ def test_which_reports_grpcio_and_its_absence(without_grpc, capsys):
     assert none.startswith("none: ")
 
 
+def test_version_of_the_wheel_is_the_version_of_grpc(without_grpc, tmp_path, monkeypatch, capsys):
+    for module in grpcio, grpcio._grpcio_metadata:
+        monkeypatch.setattr(module, "__version__", module.__version__)
+    assert main(["grpcio-wheel", "--out", str(tmp_path), "--version", "1.76.0"]) == 0
+    monkeypatch.syspath_prepend(capsys.readouterr().out.strip())
+    assert import_module("grpc").__version__ == import_module("grpc._grpcio_metadata").__version__ == "1.76.0"
+
+
 def test_wheel_takes_a_version(tmp_path):
     assert main(["grpcio-wheel", "--out", str(tmp_path), "--version", "1.76.0"]) == 0
     with zipfile.ZipFile(tmp_path / "grpcio-1.76.0+orbit-py3-none-any.whl") as archive:

@@ -36,7 +36,7 @@ _PACKAGE = f'''\
 """A stand-in for grpcio, written by orbit-net grpcio-wheel: this module replaces itself with orbit_net.grpcio."""
 
 {STAND_IN_MARK} = True
-
+{{version}}
 from orbit_net.grpcio import install
 
 install()
@@ -68,7 +68,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
         type=_version,
         default=_default_version,
         metavar="X.Y.Z",
-        help="the version that installers see, for an exact pin or an upper bound (default: %(default)s)",
+        help="the package's version and grpc.__version__, for a pin or an upper bound (default: %(default)s)",
     )
     parser.set_defaults(run=run)
 
@@ -102,8 +102,10 @@ def run(options: argparse.Namespace) -> int:
 def _wheel(version: str) -> bytes:
     """Return the archive. It has no time stamps and no compression, so its hash can be kept in a lock file."""
     info = f"grpcio-{version}.dist-info"
+    public = version.partition("+")[0]
+    override = "" if public == _default_version else f'__version__ = "{public}"\n'
     files = {
-        "grpc/__init__.py": _PACKAGE,
+        "grpc/__init__.py": _PACKAGE.format(version=override),
         f"{info}/METADATA": _METADATA.format(version=version),
         f"{info}/WHEEL": _WHEEL,
     }
