@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import logging
+import sys
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.http2.metadata import TRANSPORT_KEYS, RawMetadata
 from orbit_net.grpcio._cython.cygrpc import _Metadatum
-from orbit_net.grpcio._types import Compression, StatusCode
+from orbit_net.grpcio._types import ChannelConnectivity, Compression, StatusCode
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -14,6 +17,8 @@ if TYPE_CHECKING:
 
 INT_MAX: Final = 2**31 - 1
 """The value of a grpcio option that means "never" or "no limit"."""
+CLOSE_WAIT: Final = 0.1
+"""Seconds that closing a channel or server waits for the peer. Its loop may be blocked, and grpcio never waits."""
 CODE_OF: Final = {status: StatusCode[status.name] for status in Status}
 STATUS_OF: Final = {code: status for status, code in CODE_OF.items()}
 ENCODING_OF: Final[dict[Any, str]] = {
@@ -22,6 +27,10 @@ ENCODING_OF: Final[dict[Any, str]] = {
     Compression.Gzip: "gzip",
 }
 """Names of the compression algorithms. Plain ints are found too."""
+CYGRPC_CONNECTIVITY_STATE_TO_CHANNEL_CONNECTIVITY: Final = {state.value[0]: state for state in ChannelConnectivity}
+"""grpcio's private table for the results of ``check_connectivity_state()``."""
+
+_log: Final = logging.getLogger("orbit_net.grpcio")
 
 _DROPPED: Final = TRANSPORT_KEYS | {"user-agent", "grpc-internal-encoding-request"}
 
@@ -40,6 +49,17 @@ def decode(text: str | bytes | None) -> str:
 def unsupported(feature: str) -> NotImplementedError:
     """Return the error for a part of grpcio that the adapter leaves out."""
     return NotImplementedError(f"{feature} is not supported by orbit_net.grpcio; it needs the real grpcio package")
+
+
+def warn_about_new_relic() -> None:
+    """Log one warning if New Relic's agent is loaded. It patches private functions of grpcio that do not exist here."""
+    if "newrelic.config" in sys.modules:
+        _log_new_relic()
+
+
+@cache
+def _log_new_relic() -> None:
+    _log.warning("New Relic's agent does not record the calls of orbit_net.grpcio; use OpenTelemetry instead")
 
 
 def to_native(metadata: Iterable[tuple[Any, Any]] | None) -> RawMetadata | None:

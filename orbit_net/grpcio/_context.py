@@ -258,7 +258,8 @@ class ThreadContext(BaseContext, ServicerContext):
         if code is StatusCode.OK:
             _log.error("the handler of %s called abort() with status OK", self._call.method)
             code, details = StatusCode.UNKNOWN, ""
-        self._code, self._details, self._aborted = code, decode(details), True
+        self._code = code  # it counts even if the details are invalid
+        self._details, self._aborted = decode(details), True
         raise Exception  # interceptors recognize an abort by this exact type and its empty arguments
 
     def abort_with_status(self, status: _interfaces.Status) -> NoReturn:

@@ -7,14 +7,35 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
+from string import punctuation
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NoReturn
+from urllib.parse import quote
+
+import anyio
 
 from orbit_net._rpc.client.config.method_table import USER_AGENT
 from orbit_net._rpc.transport.credentials import Credentials
 from orbit_net._rpc.transport.proxy import ENVIRONMENT
-from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, KeepaliveSettings, RetrySettings, ServiceConfig
+from orbit_net.client import (
+    BackoffPolicy,
+    Channel,
+    ChannelSettings,
+    Connectivity,
+    KeepaliveSettings,
+    RetrySettings,
+    ServiceConfig,
+)
 from orbit_net.errors import ConfigurationError, ConnectError, RpcError
-from orbit_net.grpcio._common import ENCODING_OF, INT_MAX, decode, options_of, unsupported
+from orbit_net.grpcio._common import (
+    CLOSE_WAIT,
+    ENCODING_OF,
+    INT_MAX,
+    decode,
+    options_of,
+    unsupported,
+    warn_about_new_relic,
+)
 from orbit_net.grpcio._types import LocalConnectionType
 from orbit_net.status import Status
 
@@ -36,6 +57,26 @@ class _Tls(Credentials):
         context = super()._build()
         context.hostname_checks_common_name = True
         return context
+
+
+class _Native(Channel):
+    """The native channel behind the adapter's. Like grpcio, it retries a failed connection until the idle timeout."""
+
+    _failing_since: float | None = None
+
+    def _on_transport_state(self, transport: Any) -> None:
+        state, since, limit = self.state, self._failing_since, self.settings.idle_timeout or float("inf")
+        if state is Connectivity.TRANSIENT_FAILURE and since is None:
+            self._failing_since = monotonic()
+        elif state is Connectivity.IDLE and since is not None and monotonic() - since < limit:
+            self.connect()
+        elif state in (Connectivity.IDLE, Connectivity.READY):
+            self._failing_since = None
+        super()._on_transport_state(transport)
+
+    async def _finish(self) -> None:
+        with anyio.move_on_after(CLOSE_WAIT):
+            await super()._finish()
 
 
 def _size(value: int) -> int:
@@ -126,12 +167,18 @@ def _settings(options: _Options, compression: int | None, product: str) -> Chann
     agents = options.text("grpc.primary_user_agent"), product, USER_AGENT, options.text("grpc.secondary_user_agent")
     return ChannelSettings(
         authority=options.text("grpc.default_authority"),
-        user_agent=" ".join(filter(None, agents)).strip(),
+        user_agent=quote(" ".join(filter(None, agents)).strip(), safe=f" {punctuation}", errors="replace"),
         keepalive=KeepaliveSettings(**parts["keepalive"]),
         backoff=BackoffPolicy(**backoff),
         retry=RetrySettings(**parts["retry"]),
         **parts[""],
     )
+
+
+def _service_config(json: str) -> ServiceConfig:
+    from orbit_net.grpcio._service_config import service_config_of  # noqa: PLC0415 - few channels have one
+
+    return service_config_of(json)
 
 
 def _balancing(policy: str | None, config: ServiceConfig | None) -> Balancing | None:
@@ -172,13 +219,14 @@ def channel_factory(
     target: str, security: Security, options: Iterable[tuple[Any, Any]] | None, compression: int | None, product: str
 ) -> Callable[[], Channel]:
     """Return a function that creates the native channel. ``product`` is the adapter's part of the user agent."""
+    warn_about_new_relic()
     target, given = decode(target), _Options(options)
     if target.lower().startswith(("xds:", "google-c2p:")):
         raise unsupported("xDS")
     try:
         settings = _settings(given, compression, product)
         json = given.text("grpc.service_config")
-        config = None if json is None else ServiceConfig.from_json(json)
+        config = None if json is None else _service_config(json)
     except ConfigurationError as error:
         return partial(_failing_channel, Status.INVALID_ARGUMENT, error)
     local = security.local is not None
@@ -187,7 +235,7 @@ def channel_factory(
     direct = local or given.number("grpc.enable_http_proxy") == 0
     server_name = given.text("grpc.ssl_target_name_override") or settings.authority
     make = partial(
-        Channel,
+        _Native,
         target,
         settings=settings,
         service_config=config,

@@ -12,12 +12,12 @@ from orbit_net._rpc.transport.address import TcpAddress, parse_target
 from orbit_net._rpc.transport.bound_address import BoundAddress
 from orbit_net._rpc.transport.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
-from orbit_net.grpcio._common import decode, options_of
+from orbit_net.grpcio._common import CLOSE_WAIT, decode, options_of, warn_about_new_relic
 from orbit_net.grpcio._server_credentials import load
 from orbit_net.grpcio._server_options import reuses_port, settings_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from orbit_net.grpcio._interfaces import GenericRpcHandler, RpcMethodHandler
     from orbit_net.grpcio._servicers import BaseServicers
@@ -31,16 +31,27 @@ _CLEANUP_GRACE: Final = 2.0
 class _Native(Server):
     """The native server behind the adapter's."""
 
+    on_slow_cleanup: Callable[[], None] | None = None
+    """Called when only the cleanup of cancelled handlers delays the end of the shutdown."""
+
     def __init__(self, **options: Any) -> None:
         super().__init__([], **options)
         self._custom_codec = True  # a servicer may use any content subtype
 
     async def _finish(self) -> None:
-        await super()._finish()
+        with anyio.move_on_after(CLOSE_WAIT):
+            await super()._finish()
         # Async handlers are cancelled once and may still await. Closing the tasks would cancel every await.
-        with anyio.move_on_after(_CLEANUP_GRACE):
+        if not await self._handlers_end(CLOSE_WAIT):
+            if self.on_slow_cleanup is not None:
+                self.on_slow_cleanup()
+            await self._handlers_end(_CLEANUP_GRACE)
+
+    async def _handlers_end(self, seconds: float) -> bool:
+        with anyio.move_on_after(seconds) as scope:
             while self._handler_pool is not None and self._handler_pool.busy:  # noqa: ASYNC110 - only at shutdown
                 await anyio.sleep(0.005)
+        return not scope.cancelled_caught
 
 
 class BaseServer:
@@ -55,17 +66,22 @@ class BaseServer:
         options: Iterable[tuple[str, Any]] | None,
         compression: Compression | None,
     ) -> None:
+        warn_about_new_relic()
         named = options_of(options)
         self._reuse_port = reuses_port(named)
         self._servicers = servicers
         settings = settings_of(named, compression)
         self._native = _Native(settings=settings, executor=servicers._executor, router=servicers.route)
         self._listed: set[str] = set()
-        self.add_generic_rpc_handlers(handlers or ())
+        self._state = SimpleNamespace(thread_pool=servicers._executor, generic_handlers=[])
+        """The part of grpcio's private server state that programs read."""
+        BaseServer.add_generic_rpc_handlers(self, handlers or ())  # as in grpcio, not the override of a subclass
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[GenericRpcHandler]) -> None:
         """Add objects that choose the handlers of calls."""
-        self._servicers.add_generic_rpc_handlers(generic_rpc_handlers)
+        handlers = tuple(generic_rpc_handlers)
+        self._servicers.add_generic_rpc_handlers(handlers)
+        self._state.generic_handlers += handlers
         self._list_methods()
 
     def add_registered_method_handlers(

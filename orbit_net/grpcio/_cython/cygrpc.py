@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from importlib import import_module
+from typing import Any, Final, NamedTuple
 
 from orbit_net._base.public import set_module
 
@@ -71,6 +72,12 @@ class _EOF:
 
 EOF: Final = _EOF()
 """Returned by ``read()`` at the end of a stream."""
+
+
+def __getattr__(name: str) -> Any:
+    if name == "_ServicerContext":  # its module imports this one
+        return import_module("orbit_net.grpcio.aio._context").AsyncContext
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def init_grpc_aio() -> None:

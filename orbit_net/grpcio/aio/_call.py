@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable
+from collections.abc import AsyncGenerator, AsyncIterable
+from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
@@ -109,7 +110,16 @@ class AioExchange(Exchange):
     def stop(self) -> None:
         self.release()
 
-    cancel = Exchange.abort
+    def cancel(self) -> bool:
+        """Cancel the call from any thread. Return False if it has already ended."""
+        channel = self.method._channel
+        if self.ending is not None or not channel._runs_elsewhere():
+            return self.abort()
+        self._endings.append(CANCELLED)
+        self.ending = self._endings[0]
+        channel._call_soon(self.changed)
+        channel._call_soon(self.stop)
+        return self.ending is CANCELLED
 
     async def wait(self, reached: Callable[[], bool] = bool) -> None:
         """Wait until ``reached()`` or the end of the call."""
@@ -118,6 +128,7 @@ class AioExchange(Exchange):
             self._task.start()
         while self.ending is None and not reached():
             if self._signal is None:
+                self.native_channel()  # binds the channel to this loop, where cancel() must wake the waiter
                 self._signal = Signal()
             await self._signal.wait()
 
@@ -156,6 +167,7 @@ class Call(base.Call):
 
     def __init__(self, exchange: AioExchange) -> None:
         self._exchange = exchange
+        self._variables = copy_context()  # for the done callbacks
 
     def cancelled(self) -> bool:
         ending = self._exchange.ending
@@ -168,14 +180,14 @@ class Call(base.Call):
         return self._exchange.time_remaining()
 
     def cancel(self) -> bool:
-        return self._exchange.abort()
+        return self._exchange.cancel()
 
     def add_done_callback(self, callback: DoneCallbackType) -> None:
         exchange = self._exchange
         if exchange.ending is not None:
             callback(self)
         else:
-            exchange.callbacks = [*(exchange.callbacks or ()), partial(callback, self)]
+            exchange.callbacks = [*(exchange.callbacks or ()), partial(self._variables.copy().run, callback, self)]
 
     async def _ending(self) -> Ending:
         exchange = self._exchange
@@ -244,24 +256,33 @@ class _UnaryResponse(Call):
         return self._response
 
 
-class Responses:
-    """An async iterator over what ``read()`` returns."""
+class Responses(AsyncGenerator[Any, None]):
+    """The responses of a call, with the methods of the async generator that grpcio returns.
 
-    def __init__(self, read: Callable[[], Any]) -> None:
+    As there, closing it ends every iteration over the call, but does not cancel the call.
+    """
+
+    def __init__(self, call: Any, read: Callable[[], Any]) -> None:
+        self._call = call
         self._read = read
 
-    def __aiter__(self) -> Self:
-        return self
-
     async def __anext__(self) -> Any:
-        response = await self._read()
+        response = EOF if self._call._iterator_closed else await self._read()
         if response is EOF:
             raise StopAsyncIteration
         return response
 
+    async def asend(self, value: None) -> Any:
+        return await anext(self)
+
+    async def athrow(self, typ: Any, val: Any = None, tb: Any = None) -> Any:
+        self._call._iterator_closed = True
+        return await super().athrow(typ, val, tb)  # it raises the exception
+
 
 class _StreamResponse(Call):
     _iterated: bool | None = None
+    _iterator_closed = False
 
     def _choose_style(self, *, iterated: bool) -> None:
         if self._iterated is (not iterated):
@@ -270,7 +291,7 @@ class _StreamResponse(Call):
 
     def __aiter__(self) -> AsyncIterator[Any]:
         self._choose_style(iterated=True)
-        return Responses(self._read)
+        return Responses(self, self._read)
 
     async def read(self) -> Any:
         if not self.done():

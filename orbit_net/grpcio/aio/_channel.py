@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -234,6 +235,19 @@ class Channel(base.Channel, CallMaker):
             with suppress(RuntimeError):  # the loop has closed
                 self._schedule(function)
 
+    def _runs_elsewhere(self) -> bool:
+        """Return whether the channel has an event loop that is neither closed nor running in this thread."""
+        backend = self._backend
+        return backend is not None and not backend.is_here() and not backend.has_ended()
+
+    @property
+    def _channel(self) -> SimpleNamespace:
+        """The members of grpcio's C-level channel that programs use."""
+        return SimpleNamespace(
+            target=self._native.target.encode(),
+            check_connectivity_state=lambda connect: self.get_state(connect).value[0],
+        )
+
     def _forget(self, call: AioExchange | InterceptedCall) -> None:
         self._calls.discard(call)
         if self._closing:
@@ -329,6 +343,9 @@ class Channel(base.Channel, CallMaker):
         if grace is not None and grace < 0:
             raise ValueError(f"grace must not be negative, but is {grace}")
         self._closing = True
+        if self._runs_elsewhere():  # that loop may be blocked until this returns
+            self._call_soon(partial(Background, partial(self.close, grace)))
+            return
         try:
             if grace:
                 with anyio.move_on_after(grace):

@@ -181,6 +181,7 @@ class InterceptedCall(base.Call):
     async def _wait(self) -> None:
         self._task.start()
         while not self._settled:
+            self._channel._open()  # binds the channel to this loop, where cancel() must wake the waiter
             await self._changed.wait()
 
     async def _result(self) -> Any:
@@ -207,8 +208,11 @@ class InterceptedCall(base.Call):
     def cancel(self) -> bool:
         if self._settled:
             return self._error is None and bool(self._call.cancel())
-        self._settle(None, cancelled_error())
-        self._task.cancel()
+        if self._channel._runs_elsewhere():
+            self._channel._call_soon(self.cancel)
+        else:
+            self._settle(None, cancelled_error())
+            self._task.cancel()
         return True
 
     def cancelled(self) -> bool:
@@ -320,13 +324,14 @@ class _UnaryResponse(InterceptedCall):
 
 class _StreamResponse(InterceptedCall):
     _responses: AsyncIterator[Any] | None = None
+    _iterator_closed = False
 
     def _as_call(self, result: Any) -> Any:
         # An interceptor's generator may start the call late, or never.
         return _IteratorCall(result, lambda: self._started[-1] if self._started else UnaryUnaryCallResponse(None))
 
     def __aiter__(self) -> AsyncIterator[Any]:
-        return Responses(self.read)
+        return Responses(self, self.read)
 
     async def read(self) -> Any:
         if self._responses is None:

@@ -23,6 +23,7 @@ from orbit_net.grpcio._handlers import _HandlerCallDetails, behavior_of
 from orbit_net.grpcio._server_core import BaseServer, shut_down
 from orbit_net.grpcio._servicers import NOT_FOUND, BaseServicers, run_callbacks, submit_callbacks
 from orbit_net.grpcio.aio._context import AsyncContext, ClosedError, MigrationContext, RequestIterator, unexpected
+from orbit_net.grpcio.aio._tasks import Background
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -164,12 +165,23 @@ async def _fail(context: AsyncContext, error: BaseException) -> None:
 
 
 class Server(BaseServer, _base_server.Server):
-    """The async server. It belongs to the event loop in which it is started."""
+    """The async server. It belongs to the event loop in which it is started. Ray Serve subclasses it."""
 
-    def __init__(self, *arguments: Any) -> None:
+    def __init__(
+        self,
+        thread_pool: Executor | None,
+        generic_handlers: Sequence[GenericRpcHandler] | None,
+        interceptors: Sequence[_base_server.ServerInterceptor] | None,
+        options: Sequence[tuple[str, Any]] | None,
+        maximum_concurrent_rpcs: int | None,
+        compression: Compression | None,
+    ) -> None:
         self._started = self._stopping = self._stopped = False
         self._changed = Signal()
-        super().__init__(*arguments)
+        self._shutdowns: list[Background] = []
+        self._failure: BaseException | None = None
+        servicers = Servicers(thread_pool, interceptors=interceptors, maximum_concurrent_rpcs=maximum_concurrent_rpcs)
+        super().__init__(servicers, generic_handlers, options, compression)
 
     async def start(self) -> None:
         """Start accepting calls. No effect on a running server. Raises :class:`UsageError` after :meth:`stop`."""
@@ -191,18 +203,42 @@ class Server(BaseServer, _base_server.Server):
             await self._listen()
 
     async def stop(self, grace: float | None) -> None:
-        """Reject new calls, cancel open ones after ``grace`` seconds, and wait until their handlers have ended.
+        """Reject new calls, cancel open ones after ``grace`` seconds, and wait briefly for their handlers.
 
-        Of concurrent calls, the shortest grace period applies. Cancelling this stops the server immediately.
+        Of concurrent calls, the shortest grace period applies. Cancelling this stops the server immediately. A handler
+        that awaits this is cancelled like any other.
         """
         self._release_ports()
         if self._started and not self._stopped:
+            self._native._tasks.check_home()
             self._stopping = True
+            # In a task of its own: the caller may be a handler, which the shutdown cancels and waits for.
+            self._shutdowns.append(Background(partial(self._shut_down, grace)))
             try:
-                await shut_down(self._native, grace)
-            finally:
-                self._stopped = True
-                self._changed.set()
+                await self.wait_for_termination()
+            except BaseException:
+                self._native.close()
+                raise
+            await anyio.lowlevel.checkpoint()  # other callers of wait_for_termination() return first
+            failure, self._failure = self._failure, None
+            if failure is not None:
+                raise failure
+
+    async def _shut_down(self, grace: float | None) -> None:
+        self._native.on_slow_cleanup = self._set_stopped
+        try:
+            await shut_down(self._native, grace)
+        except anyio.get_cancelled_exc_class():
+            raise
+        except BaseException as error:  # noqa: BLE001 - stop() raises it
+            self._failure = error
+        finally:
+            self._native.on_slow_cleanup = None
+            self._set_stopped()
+
+    def _set_stopped(self) -> None:
+        self._stopped = True
+        self._changed.set()
 
     async def wait_for_termination(self, timeout: float | None = None) -> bool:
         """Wait until the server has stopped. Return True if ``timeout`` expired first."""
@@ -233,7 +269,4 @@ def server(
         maximum_concurrent_rpcs: Further calls fail with RESOURCE_EXHAUSTED. None for no limit.
         compression: The default compression of responses.
     """
-    servicers = Servicers(
-        migration_thread_pool, interceptors=interceptors, maximum_concurrent_rpcs=maximum_concurrent_rpcs
-    )
-    return Server(servicers, handlers, options, compression)
+    return Server(migration_thread_pool, handlers, interceptors, options, maximum_concurrent_rpcs, compression)
