@@ -268,12 +268,13 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) install -q $(PINS) -r $<
 	touch $@
 
-# Installed as a user would: with --find-links, pip prefers the stand-in wheel to grpcio.
+# Installed as a user would: with --find-links, pip prefers the stand-in wheel to grpcio. The sources have test suites.
 .venv-sdks/ready: tests/sdks/constraints.txt constraints.txt | .venv/installed
 	$(PURE)/python -m venv --clear --without-pip .venv-sdks
 	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
 	$(PURE_PIP) --python .venv-sdks/bin/python install -q --no-compile -c constraints.txt -c $< \
 		--find-links .venv-sdks/wheels --group sdks dist/*.whl
+	$(PURE_PIP) download -q --no-deps -c $< -d .venv-sdks/sources --no-binary aetcd,google-api-core aetcd google-api-core
 	touch $@
 
 .venv-sdks/installed: .venv-sdks/ready .venv/installed
