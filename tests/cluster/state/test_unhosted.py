@@ -95,17 +95,19 @@ def logged(caplog):
     return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING and "hosts" in one.msg]
 
 
-async def test_type_is_logged_once_scanned_rarely_and_cleared_when_hosted(virtual_time, caplog):
+async def test_type_is_logged_once_scanned_each_minute_and_cleared_when_hosted(virtual_time, caplog):
     store = CountingStore(["Wallet/ann"])
     async with checking(store, info("a"), info("b")) as (check, directory):
         await anyio.sleep(6)
         [warning] = check.warnings()
         assert "@stored_as('Wallet')" in warning
         assert "overdue" not in warning
-        await anyio.sleep(3_700)
+        await anyio.sleep(70)
         assert (logged(caplog), store.scans) == ([warning], 2 * 2)
         directory.nodes[1] = info("b", "Wallet")
         assert check.warnings() == []
+        await anyio.sleep(3_000)
+        assert store.scans == 3 * 2
 
 
 @pytest.mark.parametrize("peers", ["ab", ""])
