@@ -169,7 +169,7 @@ class Operator:
         await self._ledger.verify(lost, "has lost the transaction log")
         if (await cluster.report(name)).degraded:
             self._ledger.forgive(lost, self._saved_at or 0)
-            await self._disturbed(f"members accept-loss {self._at(name)}{self._backup}", done="has lost no")
+            await self._disturbed(f"members accept-loss {self._at(name)}{self._backup}")
 
     async def lose_majority(self) -> None:
         cluster, survivor = self._cluster, self._random.choice(self._members)

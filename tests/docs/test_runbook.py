@@ -44,14 +44,15 @@ class Operator:
         self._commands = []
 
     @asynccontextmanager
-    async def section(self, title):
-        """Check that the block runs all commands of a section, and that nothing is lost afterwards."""
-        self._commands = list(SECTIONS[title])
+    async def section(self, *titles):
+        """Check that the block runs all commands of some sections, and that nothing is lost afterwards."""
+        self._commands = [command for title in titles for command in SECTIONS[title]]
         yield
         assert self._commands == []
         await self.cluster.wait_healthy(self.cluster.running)
-        await self.ledger.verify()
-        await self.ledger.wait_for_progress(3)
+        if self.ledger is not None:
+            await self.ledger.verify()
+            await self.ledger.wait_for_progress(3)
 
     async def next(self):
         command = self._commands.pop(0).replace("10.0.0.", f"{self.cluster.net}.")
@@ -142,7 +143,7 @@ async def test_recovering_from_lost_disks_and_a_lost_majority(tmp_path):
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()
 
-        async with operator.section("A lost disk"):
+        async with operator.section("A lost disk", "A lost shard"):
             lost = await operator.accounts_on("b")
             cluster.kill("b")
             cluster.wipe("b")
@@ -155,15 +156,17 @@ async def test_recovering_from_lost_disks_and_a_lost_majority(tmp_path):
                 await operator.run("status", "--interval 0")
             await operator.next()
 
-        async with operator.section("A lost majority"):
+        async with operator.section("A lost majority", "A shard on a node that is gone"):
             lost, clock = await operator.accounts_on("bc"), ledger.clock
             committed = max([(await cluster.report(name)).raft.commit_index for name in "abc"])
             await cluster.wait("a", lambda report: report.raft.last_index >= committed)
             cluster.kill("abc")
             ledger.forget_keys(clock)
             ledger.forgive(lost, saved_at)
-            for _ in range(4):
+            cluster.configure("a", "a")
+            for _ in range(3):
                 await operator.next()
+            await operator.run("members remove", "b --accept-loss --backup cluster.backup")
             await resolve_in_doubt(cluster, "bc")
 
         await operator.add_d("ad")
@@ -174,12 +177,12 @@ async def test_removing_a_node_that_is_gone_and_resolving_its_transaction(tmp_pa
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()
 
-        async with operator.section("Remove a node that is gone"):
+        async with operator.section("Remove a node that is gone", "A shard on a node that is gone"):
             lost = await operator.accounts_on("c")
             cluster.kill("c")
             ledger.forgive(lost, saved_at)
             with pytest.raises(CommandFailed, match="--accept-loss"):
-                await operator.run("members remove", "c")
+                await operator.next()
             await operator.next()
             await resolve_in_doubt(cluster, "c")
 
@@ -188,6 +191,43 @@ async def test_removing_a_node_that_is_gone_and_resolving_its_transaction(tmp_pa
             assert "Book/stuck" in await operator.next()
             assert (await operator.next()).splitlines() == ["a: prepared", "b: unknown", "c: no answer"]
             assert "is aborted for Book/stuck" in await operator.next()
+
+
+async def test_cluster_without_participants_is_backed_up_after_each_loss(tmp_path):
+    (tmp_path / "plain.py").write_text(
+        "from orbit_net.node import OrbitNode\nnew_node = lambda c: OrbitNode(c)\n", "utf-8"
+    )
+    with Cluster(tmp_path, application="plain:new_node") as cluster:
+        operator = Operator(cluster, None)
+
+        async def back_up():
+            await cluster.wait(cluster.running, lambda report: report.raft.leader and not report.not_ready)
+            await cluster.put(b"keys/later")
+            assert b"keys/first" in (await cluster.keys(b"keys/"))[0]
+            assert "Backup saved" in await operator.run("backup", "cluster.backup")
+
+        cluster.configure("abc", "abc")
+        cluster.start("abc")
+        await cluster.wait_healthy("abc")
+        await cluster.put(b"keys/first")
+
+        async with operator.section("A lost disk"):
+            await cluster.stop("b")
+            cluster.wipe("b")
+            await operator.next()
+        await back_up()
+
+        async with operator.section("Remove a node that is gone"):
+            await cluster.stop("c")
+            assert "removed from cluster" in await operator.next()
+        await back_up()
+
+        async with operator.section("A lost majority"):
+            cluster.kill("ab")
+            cluster.configure("a", "a")
+            for _ in range(2):
+                await operator.next()
+        await back_up()
 
 
 async def prepare_for_lost_coordinator(address, coordinator):
@@ -206,4 +246,5 @@ async def prepare_for_lost_coordinator(address, coordinator):
 
 def test_every_section_with_commands_is_run():
     source = Path(__file__).read_text("utf-8")
-    assert [title for title, commands in SECTIONS.items() if commands and f'section("{title}")' not in source] == []
+    run = "".join(re.findall(r"\.section\((.+)\):", source))
+    assert [title for title, commands in SECTIONS.items() if commands and f'"{title}"' not in run] == []

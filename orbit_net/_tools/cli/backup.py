@@ -38,7 +38,7 @@ def run(
 ) -> None:
     """Save a running cluster: durable actors' state and reminders, transactional state, and Raft's state.
 
-    Every node that stores transactional state must be up. New transactions wait until the nodes have copied it in
+    With two-phase commit, every node that stores a shard must be up, and new transactions wait until it is copied in
     memory. FILE is replaced only by a complete backup that was verified. 'orbit-net snapshot restore' restores it.
 
     Example::
@@ -61,8 +61,11 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
     """Write the parts of all nodes; return whether the cluster has Raft."""
     first = await ask_homes(target, connection)
     running = await survey(first, connection)
-    if missing := {home.node for home in first.view.homes.values()} - running.keys():
+    sharded = next((homes for homes in (first, *running.values()) if homes.sharded), None)
+    if sharded is not None and (missing := {home.node for home in sharded.view.homes.values()} - running.keys()):
         raise Failure(f"a backup needs every node that stores transactional state; no answer from {names(missing)}")
+    if first.view.node not in running:
+        raise Failure(f"the backup failed: {first.view.node.key} does not answer at {first.addresses[first.view.node]}")
     async with AsyncExitStack() as stack:
         streams = []
         for node in running:

@@ -41,6 +41,11 @@ class Homes:
     keyspace: bool
     problem: str
 
+    @property
+    def sharded(self) -> bool:
+        """Whether the node has or is founding shards. Otherwise its view only repeats its ``[peers]``."""
+        return self.transactional or self.view.recorded
+
     def find(self, name: str) -> NodeId | None:
         """Return the node or the home with this name."""
         nodes = {*self.addresses, *(home.node for home in self.view.homes.values())}
@@ -97,10 +102,16 @@ async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = 
     return found
 
 
+async def find_shards(first: Homes, connection: ConnectionOptions) -> Homes | None:
+    """Return the homes of a node that knows the shards; None if the cluster has never had a participant."""
+    if first.sharded:
+        return first
+    running = await survey(first, connection, strict=False)
+    return next((homes for homes in running.values() if homes.sharded), None)
+
+
 async def vacate(first: Homes, node: NodeId, removal: Removal, connection: ConnectionOptions) -> None:
     """Move the shards of ``node`` to another node, or give them up. Raises :class:`Failure` and :class:`RpcError`."""
-    if not first.transactional:
-        return
     running = await survey(first, connection, strict=bool(first.view.shards_on(node)))
     latest = running.get(node, first)
     shards = latest.view.shards_on(node)
@@ -154,7 +165,7 @@ async def accept_loss_on(
 ) -> int:
     """Make ``target`` the home of the lost shards of ``node``; return how many states it got from ``backup``."""
     shards, lost = homes.view.homes.keys(), homes.view.shards_on(node)
-    if backup is not None and backup.shards != shards:
+    if backup is not None and not backup.unsharded and backup.shards != shards:
         raise Failure(f"the backup has the shards [{names(backup.shards)}], but the cluster has [{names(shards)}]")
     states = {
         actor: state

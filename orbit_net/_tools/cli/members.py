@@ -15,8 +15,9 @@ from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd_output import print_json
 from orbit_net._tools.cli.etcd_session import ClusterTarget, any_member, find_member, members_of
 from orbit_net._tools.cli.failure import Failure
-from orbit_net._tools.cli.homes import Removal, accept_loss_on, ask_homes, homes_of, vacate
+from orbit_net._tools.cli.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net.errors import RpcError
 from orbit_net.node import NodeConfig
 from orbit_net.proto.etcdserverpb import (
     MemberAddRequest,
@@ -27,14 +28,17 @@ from orbit_net.proto.etcdserverpb import (
     MemberRemoveResponse,
 )
 from orbit_net.proto.etcdserverpb.services import ClusterStub
+from orbit_net.status import Status
 
 app = typer.Typer(
     no_args_is_help=True,
     help="List, add and remove the members of a cluster or of etcd, and recover from their loss.",
 )
 
+_NO_SHARDS = "the cluster has no participants of two-phase commit, and so no shards"
+
 LossBackup = Annotated[
-    Path | None, typer.Option(metavar="FILE", help="take the lost states from this file of 'orbit-net backup'")
+    Path | None, typer.Option(metavar="FILE", help="take the lost participants' states from this backup")
 ]
 
 
@@ -101,13 +105,13 @@ def remove(
         str | None, typer.Option(metavar="NAME", help="the node that gets its state (default: one with the least)")
     ] = None,
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="it is gone for good, and its transactional state with it")
+        bool, typer.Option("--accept-loss", help="it is gone for good, with its participants of two-phase commit")
     ] = False,
     backup: LossBackup = None,
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Move the transactional state of a member to another node, and take the member out.
+    """Remove a member. If it stores participants of two-phase commit, move them to another node first.
 
     If the command is interrupted, run it again.
 
@@ -120,7 +124,7 @@ def remove(
     removal = Removal(to, accept_loss, None if backup is None else read_file(backup))
     answer = anyio.run(_remove, target, member, removal, connection)
     if answer is None:
-        print("{}" if json else printable(f"{member} stores no transactional state now: remove it from [peers]"))
+        print("{}" if json else printable(f"Nothing is left to do for {member} but to delete it from [peers]"))
     elif json:
         print_json(answer[1])
     elif answer[1].header is not None:
@@ -130,14 +134,17 @@ def remove(
 async def _remove(
     target: str, name: str, removal: Removal, connection: ConnectionOptions
 ) -> tuple[int, MemberRemoveResponse] | None:
-    """Return the member's ID and Raft's response; None if only its state had to move."""
+    """Return the member's ID and Raft's response; None if there is no member to remove from Raft."""
     async with any_member(target, connection) as channel:
         homes = await homes_of(channel, connection)
         members = await members_of(channel, connection) if homes is None or homes.keyspace else []
+        sharded = None if homes is None else await find_shards(homes, connection)
+        homes = sharded or homes
         name = next((member.name for member in members if name == f"{member.id:x}" and member.name), name)
         node = None if homes is None else homes.find(name)
         if homes is not None and node is not None:
-            await vacate(homes, node, removal, connection)
+            if sharded is not None:
+                await vacate(sharded, node, removal, connection)
             name = node.key if node.namespace == "default" else str(node)
             if all(member.name != name for member in members) and (homes.view.shards_on(node) or not members):
                 return None
@@ -156,10 +163,16 @@ def homes(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = 
 
         orbit-net members homes --plaintext localhost:50051
     """
-    view = anyio.run(ask_homes, target, connection).view
+
+    async def run() -> Homes | None:
+        return await find_shards(await ask_homes(target, connection), connection)
+
+    if (found := anyio.run(run)) is None:
+        print("[]" if json else _NO_SHARDS)
+        return
     rows = [
         {"shard": shard.key, "node": home.node.key, "log": {UNKNOWN: "unknown", MEMORY: "memory"}.get(log, f"{log:x}")}
-        for shard, home in sorted(view.homes.items())
+        for shard, home in sorted(found.view.homes.items())
         for log in [home.log_id]
     ]
     print(json_format.dumps(rows) if json else printable("\n".join(map(as_line, rows)), "\n"))
@@ -170,7 +183,7 @@ def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionO
     """Make the node at TARGET, which has lost its transaction log, serve its shards again.
 
     Their participants of two-phase commit start from their initial state, or from their state in --backup. This cannot
-    be undone. Durable actors are not affected.
+    be undone. Durable actors are not affected. If the node has lost nothing, the command does nothing and succeeds.
 
     Example::
 
@@ -178,13 +191,21 @@ def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionO
     """
     saved = None if backup is None else read_file(backup)
 
-    async def run() -> tuple[str, int]:
-        found = await ask_homes(target, connection)
-        return found.view.node.key, await accept_loss_on(target, found, found.view.node, saved, connection)
+    async def run() -> tuple[str, int, str]:
+        first = await ask_homes(target, connection)
+        node = first.view.node
+        if (sharded := await find_shards(first, connection)) is None:
+            return node.key, 0, f"Nothing to do: {_NO_SHARDS}"
+        try:
+            states = await accept_loss_on(target, sharded, node, saved, connection)
+        except RpcError as error:
+            if error.status is not Status.NOT_FOUND:
+                raise
+            return node.key, 0, f"Nothing to do: {error.message}"
+        return node.key, states, f"{node.key} serves its shards again, with {states} states from a backup"
 
-    node, states = anyio.run(run)
-    text = printable(f"{node} serves its shards again, with {states} states from a backup")
-    print(json_format.dumps({"node": node, "states": states}) if json else text)
+    node, states, text = anyio.run(run)
+    print(json_format.dumps({"node": node, "states": states}) if json else printable(text))
 
 
 @app.command("force-new-cluster")

@@ -86,5 +86,5 @@ def restore(file: File, *, config: ConfigFile = None, bump_revision: Bump = BUMP
     print(printable(f"Restored {node.node.name} in {node.folder}: {as_line(known)}"))
     if "actors" in known:
         print(f"The actors are in the state store that this configuration selects: {store_kind(node).name.lower()}")
-    if not backup.sections:
+    if not (backup.sections or backup.unsharded):
         print("The file has no transactional state. If the program has any, run 'orbit-net members accept-loss'")

@@ -47,6 +47,7 @@ class Nodes:
         self.at = {name: f"127.0.0.1:{port}" for name, port in zip("abcd", free_ports(4), strict=True)}
         self.machine = lambda: None
         self.more = more
+        self.participants = True
         self._tasks = tasks
         self._running = {}
 
@@ -70,7 +71,8 @@ class Nodes:
             await self[name].wait_ready()
 
     async def _run(self, name, node, *, task_status):
-        node.take_part("Purse", Purse())
+        if self.participants:
+            node.take_part("Purse", Purse())
         stop, stopped = anyio.Event(), anyio.Event()
         async with node:
             self._running[name] = node, stop, stopped
@@ -173,8 +175,8 @@ async def test_accepted_loss_resets_only_the_lost_accounts(tmp_path, capsys, opt
         await nodes.fill("a")
         assert await nodes.cli("backup @ saved", "a") == 0
         await nodes.fill("a")
-        assert await nodes.cli(f"members accept-loss @ {option}", "b") != 0
-        assert "b has lost no transactional state" in capsys.readouterr().err
+        assert await nodes.cli(f"members accept-loss @ {option}", "b") == 0
+        assert "b has lost no transactional state" in capsys.readouterr().out
         assert await nodes.cli("members remove @ b --accept-loss", "a") == 1
         await nodes.stop("b")
         shutil.rmtree(tmp_path / "b")
@@ -315,6 +317,66 @@ async def test_secured_node_outside_raft_is_a_member_until_it_has_handed_over_it
         assert await nodes.cli(f"members remove @ {gone} --to {leader}", leader) == 0
         assert not nodes[leader]._parts.homes.is_member(NodeId(gone))
         assert await nodes.balances(leader) == FILLED
+
+
+# --- without participants --------------------------------------------------------------------------
+
+
+@slow
+async def test_cluster_without_participants_has_no_shards_to_lose_or_to_wait_for(tmp_path, capsys):
+    async with running(tmp_path) as nodes:
+        nodes.participants = False
+        await nodes.ready("abc")
+        await nodes.ready("d", "abcd")
+        assert await nodes.cli("backup @ saved", "d") == 0, "the nodes have different [peers]"
+        await nodes.stop("bc")
+        shutil.rmtree(tmp_path / "b")
+        await nodes.ready("b", "abc")
+        for command in ("accept-loss @", "accept-loss @ --backup saved", "homes @"):
+            assert await nodes.cli(f"members {command}", "b") == 0
+            assert "no participants of two-phase commit" in capsys.readouterr().out
+        assert await nodes.cli("members remove @ c", "a") == 0
+        assert await nodes.cli("members remove @ x", "a") == 1
+        assert await nodes.cli("backup @ saved", "a") == 0
+
+
+@slow
+async def test_restored_cluster_has_no_shards_until_it_gets_participants(tmp_path):
+    async with running(tmp_path) as nodes:
+        nodes.participants = False
+        await nodes.ready("ab")
+        assert await nodes.cli("backup @ saved", "a") == 0
+        await nodes.stop()
+        for name in "cd":
+            assert await nodes.cli(f"snapshot restore saved --config {nodes.configure(name, 'cd')}") == 0
+        await nodes.ready("c", "cd")
+        assert await nodes.cli("backup @ saved", "c") == 0
+        await nodes.stop()
+        nodes.participants = True
+        await nodes.ready("cd")
+        await nodes.fill("c")
+        assert await nodes.balances("d") == FILLED
+
+
+@slow
+async def test_shards_are_kept_while_the_program_registers_no_participants(tmp_path):
+    async with running(tmp_path) as nodes:
+        await nodes.ready("abc")
+        await nodes.fill("a")
+        assert await nodes.cli("backup @ saved", "a") == 0
+        await nodes.stop()
+        nodes.participants = False
+        await nodes.ready("ab", "abc")
+        assert await nodes.cli("backup @ later", "a") == 1
+        assert await nodes.cli("members remove @ c", "a") == 1
+        assert await nodes.cli("members remove @ c --accept-loss --backup saved", "a") == 0
+        assert await nodes.cli("members remove @ b", "a") == 0
+        await nodes.stop("b")
+        assert await nodes.cli("backup @ later", "a") == 0
+        await nodes.stop()
+        nodes.participants = True
+        await nodes.ready("a")
+        assert await nodes.balances("a") == FILLED
 
 
 # --- backups ---------------------------------------------------------------------------------------

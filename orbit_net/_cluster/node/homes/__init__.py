@@ -5,6 +5,9 @@ change. Each has one *home*: a node, and the ID of that node's vote log. Every n
 exchanges them with the others, so none of this needs Raft or etcd. A node votes in a transaction only if the home of
 the actor's shard has the ID of its current vote log. So a node that has lost its disk cannot mistake an empty log for
 the real state.
+
+The shards are founded when a node first registers a participant. Until then a cluster has none: what its nodes report
+is only a proposal from ``[peers]``, which no procedure may wait for, move or restore.
 """
 
 from orbit_net._cluster.node.homes.directory import HomeDirectory

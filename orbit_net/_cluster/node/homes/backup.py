@@ -55,6 +55,7 @@ class Backup:
         keyspace: That state machine, if it is the key space.
         snapshot: Its snapshot otherwise.
         actors: The records of durable actors, if their store was not the key space.
+        unsharded: The cluster had never had a participant of two-phase commit, so it had no shards.
     """
 
     checksum: bytes
@@ -63,6 +64,7 @@ class Backup:
     keyspace: Keyspace | None = None
     snapshot: list[bytes] = field(default_factory=list)
     actors: list[Record] | None = None
+    unsharded: bool = False
 
     @property
     def shards(self) -> frozenset[NodeId]:
@@ -160,7 +162,9 @@ def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
         if shards := view.shards_on(view.node):  # a removed node still has outdated states
             backup.sections.append(Section(view.node, shards, decode_states(records).states))
     stored = sorted(shard for section in backup.sections for shard in section.shards)
-    if not views or any(sorted(view.homes) != stored for view in views):
+    if views and not any(view.recorded for view in views) and not any(any(records) for records in chunks):
+        backup.sections, backup.unsharded = [], True
+    elif not views or any(sorted(view.homes) != stored for view in views):
         raise DecodeError(
             "the backup does not hold each shard of actor state exactly once: "
             "the nodes disagreed about which of them stores each shard"

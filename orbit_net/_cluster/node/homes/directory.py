@@ -66,7 +66,7 @@ class HomeDirectory:
     """The resolver and the :class:`~orbit_net._cluster.transactions.admission.Admission` of a node's transactions.
 
     The nodes of the cluster are those in ``[peers]`` and the members of ``raft``. A node that registers no actor type
-    for transactions only answers the others.
+    for transactions only answers the others, until it has a record.
     """
 
     custody: Custody
@@ -146,7 +146,7 @@ class HomeDirectory:
 
     async def run(self) -> None:
         """Send the view to each node that may lack it, until cancelled."""
-        while not self.transactional:
+        while not (self.transactional or self.core.record.homes):
             await self._changed.wait()
         while self.failure is None:
             view = self._view

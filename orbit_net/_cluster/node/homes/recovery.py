@@ -78,7 +78,8 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             with closing(DurableStorage(folder / "raft")) as storage:
                 storage.load()
                 storage.persist(HardState(term), Snapshot(backup.raft.index + bump, term, members, data), ())
-        store.save(replace(record, homes={**record.homes, **held}, held=frozenset(held)))
+        record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
+        store.save(Record(fresh=True) if backup.unsharded else record)
     return len(states)
 
 

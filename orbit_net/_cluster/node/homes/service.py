@@ -245,7 +245,7 @@ class HomesService(HomesServiceBase):
         await homes.update(lambda record: replace(core.claim(record, shards), source=None, unconfirmed=unconfirmed))
 
     async def accept_loss(self, requests: AsyncIterator[AcceptLossRequest]) -> HomesView:
-        """Become the home of shards whose state is lost, on this node or with a node that is gone."""
+        """Become the home of shards that were lost on this node or with a node that is gone. NOT_FOUND if none."""
         self._operators.check(changes=True)
         homes, core = self._homes, self._homes.core
         with _statuses():
@@ -266,7 +266,9 @@ class HomesService(HomesServiceBase):
                         )
                 shards = core.lost if node == homes.node_id else core.view.shards_on(node)
                 if not shards:
-                    raise ClusterError(core.pending() or f"{node.key} has lost no transactional state")
+                    if (pending := core.pending()) is not None:
+                        raise ClusterError(pending)
+                    raise GRPCError(Status.NOT_FOUND, f"{node.key} has lost no transactional state")
                 await self._take_over(node, shards, stored, unconfirmed=False)
             _log.warning(
                 "an operator accepted the loss of transactional state shard %s: "
