@@ -151,11 +151,13 @@ def test_every_reader_says_so(error, read):
 
 @pytest.mark.slow
 def test_nobody_reads_it_otherwise():
-    """One function reads JSON, except for ProtoJSON, which has rules of its own for duplicate keys and for -0."""
+    """One function reads JSON, except for ProtoJSON, which has rules of its own for duplicate keys and for -0, and
+    for hand-edited state, in which a duplicate key or a number that a float would round is an error.
+    """
     readers = {
         path.stem
         for path in WRITTEN
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.loads", "json.load", "json.JSONDecoder")
     }
-    assert readers == {"strict_json", "json_reader"}
+    assert readers == {"strict_json", "json_reader", "state_document"}

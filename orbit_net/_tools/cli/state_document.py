@@ -9,6 +9,7 @@ from math import isfinite
 from pathlib import Path
 from typing import Any, Final
 
+from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.state.ids import reference_of
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.failure import Failure, print_lines
@@ -36,7 +37,7 @@ def time_text(milliseconds: int) -> str:
 
 def document_of(actor: str, response: GetStateResponse) -> dict[str, Any]:
     """Return the document of a record. Times are in ISO 8601, and periods in seconds."""
-    document: dict[str, Any] = naming(actor) | {"version": response.version} | json.loads(response.json)
+    document: dict[str, Any] = naming(actor) | {"version": response.version} | read_json(response.json)
     for reminder in document["reminders"].values():
         reminder.update({name: time_text(reminder[name]) for name in ("due", "next_attempt")})
         reminder["every"] = reminder["every"] and reminder["every"] / 1_000
