@@ -52,6 +52,9 @@ _USER_AGENT: Final = f"grpc-python/{__version__}"
 _CLOSED: Final = Ending(StatusCode.CANCELLED, "Channel closed!")
 _COLLECTED: Final = Ending(StatusCode.CANCELLED, "Cancelled upon garbage collection!")
 _ITERATOR_FAILED: Final = Ending(StatusCode.UNKNOWN, "Exception iterating requests!")
+_OVERDUE: Final = Ending(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", "the event loop was blocked")
+_LOOP_DELAY: Final = 2.0
+"""Seconds after a deadline within which the loop has ended the call, unless it is blocked."""
 _CALLBACK_SECONDS: Final = 0.25
 """The longest time that the reader of a failed stream waits for the call's done callbacks."""
 
@@ -174,6 +177,10 @@ class _Exchange(Exchange):
         with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
             self.thread.call_soon(function)
 
+    def _end_if_overdue(self) -> bool:
+        """Enforce the deadline if the loop has not: a finalizer there may be waiting for a lock of this thread."""
+        return self.deadline is not None and monotonic() > self.deadline + _LOOP_DELAY and self.abort(_OVERDUE)
+
     def wait(self, reached: Callable[[], bool] | None = None, timeout: float | None = None) -> bool:
         """Wait until ``reached()`` or the end of the call. Return False on timeout."""
         if self.ending is not None:
@@ -186,7 +193,7 @@ class _Exchange(Exchange):
             return self.ending is not None or (reached is not None and reached())
 
         def is_due() -> bool:  # at program exit, daemon threads must not see their calls fail and retry them
-            return self.thread.abandoned or (self.thread.gone is None and finished())
+            return self.thread.abandoned or (self.thread.gone is None and (finished() or self._end_if_overdue()))
 
         while not finished():
             if self.thread.gone is not None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._rpc.sync.loops import SERVERS, numbered
+from orbit_net._rpc.sync.loops import server_loop
 from orbit_net._rpc.sync.operation import Operation
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpcio._common import unsupported
@@ -55,7 +55,7 @@ class _Server(BaseServer, Server):
         with self._lock:
             if self._thread is not None:
                 raise ValueError("the server was already started; create a new one")
-            thread = numbered(SERVERS)
+            thread = server_loop()
             # In an empty context, which handlers would otherwise inherit.
             Context().run(thread.run, self._start, thread)
             self._thread = thread

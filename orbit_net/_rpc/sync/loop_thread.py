@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import anyio
 
 from orbit_net._base.aio.backend import running_loop
+from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
 from orbit_net._rpc.sync.threads import Threads
 from orbit_net._rpc.transport.socket_stream import read_waiter
@@ -86,6 +87,8 @@ class LoopThread:
 
     def try_to_wait_for(self, other: LoopThread) -> bool:
         """In this loop's thread: record that it will wait for ``other``. Return False if that could deadlock."""
+        if self.threads.is_green:
+            return False  # the other greenlets would run with this loop as their running one
         previous = self._waits_for
         if previous is other:
             return True
@@ -108,7 +111,7 @@ class LoopThread:
         """Raise :class:`ConfigurationError` unless this thread may wait for the loop."""
         if not self.can_be_awaited():
             raise ConfigurationError(
-                "an open call or a server cannot be waited for in the event loop of orbit_net.sync that runs it, where "
+                "this call or server cannot be waited for in the event loop of orbit_net.sync that runs it, where "
                 "interceptors, codecs, async handlers and some finalizers run; do it in another thread"
             )
 
@@ -139,6 +142,7 @@ class LoopThread:
 
         The caller creates the operation first, because a signal handler may raise between any two steps here.
         """
+        collect_here_if_due()
         self._submit(partial(self._spawn, self._execute, operation, operation.context))
 
     def wait(self, operation: Operation[Any]) -> None:

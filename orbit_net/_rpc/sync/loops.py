@@ -25,8 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 MAIN: Final = 0
-SERVERS: Final = -1
-"""The loop of grpcio's servers. It waits for the locks of their thread pools, so it must not run calls."""
+_SERVERS: Final = -1
 _MAX_LOOPS: Final = 8
 
 # A finalizer may call while its thread is importing, and the loop would then wait for that import. So everything
@@ -61,7 +60,16 @@ def loop_thread() -> LoopThread:
         loop = numbered(number)
         if loop.can_be_awaited() and not loop.threads.is_helper():
             return loop
+        if loop.threads.is_green:
+            loop.check_caller()
+            return loop
     raise ConfigurationError(f"blocking calls are nested more than {_MAX_LOOPS} deep, as by an interceptor that calls")
+
+
+def server_loop() -> LoopThread:
+    """Return the loop of grpcio's servers. It waits for the locks of their thread pools, so it must not run calls."""
+    main = numbered(MAIN)
+    return main if main.threads.is_green else numbered(_SERVERS)
 
 
 def _thread_starter() -> Callable[..., object] | None:

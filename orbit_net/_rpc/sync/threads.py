@@ -68,6 +68,11 @@ class Threads:
         self.get_ident: Callable[[], int] = threading.get_ident
 
     @property
+    def is_green(self) -> bool:
+        """Whether the threads are greenlets."""
+        return self._green
+
+    @property
     def native(self) -> bool:
         """Whether the process has only native threads, as it had when this was created."""
         return not (self._green or _is_patched())

@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import socket
+import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -100,7 +101,7 @@ def test_waits_that_would_deadlock_are_rejected():
         async def unary(self, request):
             with pytest.raises(ConfigurationError, match="the event loop that runs its server"):
                 stub.unary(request)
-            with pytest.raises(ConfigurationError, match="an open call or a server cannot be waited for"):
+            with pytest.raises(ConfigurationError, match="this call or server cannot be waited for"):
                 stream.recv_message()
             return b"rejected"
 
@@ -188,3 +189,41 @@ def test_no_call_hangs_and_no_exception_is_lost_under_stress(api):
     with sync.Server([Echo()], codec=RawCodec()) as server:
         [target] = server.listen("127.0.0.1:0")
         assert output_of(f"from support.interrupted_calls import main; main({api!r}, {target!r}, 1, 300)") == []
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="not applicable: another collector")
+def test_finalizers_of_a_single_caller_run_in_its_thread(target):
+    program = f"""
+import threading
+from orbit_net import grpcio
+
+call = grpcio.insecure_channel({target!r}).unary_unary("/test.Echo/Unary")
+blocked = []
+
+class Session:
+    def __init__(self):
+        self.cycle = self
+
+    def __del__(self):
+        blocked.append(threading.current_thread() is not threading.main_thread())
+
+call(b"")
+for _ in range(2_000):
+    Session()
+    call(b"")
+print(bool(blocked), any(blocked))
+"""
+    assert output_of(program) == ["True", "False"]
+
+
+def test_deadline_of_the_adapter_holds_while_the_loop_is_blocked(target, monkeypatch):
+    monkeypatch.setattr("orbit_net.grpcio._channel._LOOP_DELAY", 0)
+    lock = threading.Lock()
+    with grpcio.insecure_channel(target) as channel:
+        call = channel.unary_unary("/test.Echo/Unary")
+        call(b"")
+        with lock:
+            numbered(MAIN).call_soon(lock.acquire)
+            with pytest.raises(grpcio.RpcError, match="the event loop was blocked"):
+                call(b"", timeout=0.01)

@@ -1,0 +1,30 @@
+"""Keeps most garbage collections out of the loop's thread.
+
+CPython collects in whichever thread allocates the object that crosses a threshold, and the loop allocates most of them.
+A finalizer there delays all calls, and deadlocks if it needs a lock that a waiting caller holds.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from typing import Final
+
+_HEADROOM: Final = 350
+"""Objects that the loop may allocate for a call without causing a collection."""
+_COUNTS_OBJECTS: Final = sys.implementation.name == "cpython"
+
+
+class _Counted:
+    """An object that the collector counts. Lists and tuples may come from a free list, which it does not count."""
+
+    __slots__ = ("_reference",)
+
+
+def collect_here_if_due() -> None:
+    """Make a collection that is nearly due happen in this thread, by the collector's own rules."""
+    if _COUNTS_OBJECTS:
+        threshold = gc.get_threshold()[0]
+        left = threshold - gc.get_count()[0]
+        if threshold and left < _HEADROOM and gc.isenabled():
+            _ = [_Counted() for _ in range(left + 1)]
