@@ -20,6 +20,7 @@ import anyio
 from grpclib.const import Cardinality
 
 from orbit_net._base.fork import reset_in_child
+from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.loop_bound import LoopBound
 from orbit_net._rpc.sync.on_drop import Disarmed, OnDrop
 from orbit_net._rpc.sync.operation import Operation
@@ -456,6 +457,7 @@ class _SingleThreadedRendezvous(_Rendezvous):
 
 class _MultiCallable(Method):
     def _start(self, request: Any, *options: Any) -> _Rendezvous:
+        collect_here_if_due()  # before the timeout starts
         exchange = _Exchange(self, *options)
         try:
             call = _MultiThreadedRendezvous(exchange.start(request))
@@ -467,6 +469,7 @@ class _MultiCallable(Method):
         return call
 
     def _complete(self, request: Any, *options: Any) -> tuple[Any, base.Call]:
+        collect_here_if_due()  # before the timeout starts
         exchange = _Exchange(self, *options)
         try:
             call = _MultiThreadedRendezvous(exchange.start(request))

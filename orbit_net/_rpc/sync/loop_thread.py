@@ -127,6 +127,7 @@ class LoopThread:
         cancelled and ``interrupted()`` is called on the loop. Raises :class:`ConfigurationError` if the loop has
         stopped, or if waiting would deadlock.
         """
+        collect_here_if_due()
         self.check_caller()
         operation = Operation(function, args, self.threads)
         try:
@@ -142,7 +143,6 @@ class LoopThread:
 
         The caller creates the operation first, because a signal handler may raise between any two steps here.
         """
-        collect_here_if_due()
         self._submit(partial(self._spawn, self._execute, operation, operation.context))
 
     def wait(self, operation: Operation[Any]) -> None:
