@@ -57,6 +57,7 @@ class _Queue:
     def __init__(self, failure: type[StorageError]) -> None:
         self.requests: deque[_Request] = deque()
         self.changed = Signal()
+        self.preparing = anyio.Lock()
         self.failure = failure
         """The error of a request that was not sent."""
 
@@ -163,13 +164,20 @@ class BatchedStore(Openable):
         while True:
             while not queue.requests:
                 await queue.changed.wait()
+            if not self._prepared:
+                await self._prepare_for(queue)
+            queue.fail(f"timed out waiting for earlier requests to {self.backend.name}", self._clock())
+            if queue.requests and self._prepared:
+                await send(queue.requests)
+
+    async def _prepare_for(self, queue: _Queue) -> None:
+        # One task at a time: a second attempt would keep its connection open after the requests have failed.
+        async with queue.preparing:
             try:
-                await self.prepare()
+                if queue.requests:
+                    await self.prepare()
             except StorageError as error:
                 queue.fail(str(error))
-            queue.fail(f"timed out waiting for earlier requests to {self.backend.name}", self._clock())
-            if queue.requests:
-                await send(queue.requests)
 
     async def _read(self, queued: deque[_Request]) -> None:
         batch = [queued.popleft() for _ in range(min(len(queued), PAGE))]

@@ -3,7 +3,9 @@
 import os
 import sqlite3
 from contextlib import closing
+from unittest.mock import AsyncMock
 
+import anyio
 import pytest
 
 from orbit_net._cluster.state import sqlite
@@ -31,6 +33,16 @@ async def test_format_1_opens_with_its_write_ahead_log(tmp_path):
             Record("Wallet/bob", 1, 0, b"{}"),
         ]
         assert await store.due(2**62, limit=5) == [Due(1_800_000_000_000, "Wallet/ann")]
+
+
+async def test_failed_request_opens_the_database_once(tmp_path, monkeypatch):
+    (tmp_path / "state.db").write_bytes(b"")
+    async with store_of(data=tmp_path) as store:
+        monkeypatch.setattr(store.backend, "prepare", prepare := AsyncMock(wraps=store.backend.prepare))
+        await anyio.wait_all_tasks_blocked()
+        with pytest.raises(StorageError, match="is empty"):
+            await store.load("A/a")
+    assert prepare.call_count == 1
 
 
 def newer(file):
