@@ -14,6 +14,7 @@ from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record, Write
 from orbit_net.errors import StorageError
 from support.postgres_server import PASSWORD, missing_postgres, replicated
+from support.settle import until
 from support.state_stores import new_namespace, outcomes, relay, store_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once]
@@ -267,9 +268,8 @@ async def test_server_that_stops_responding_costs_one_timeout_for_all_idle_conne
             link.at(b"orbit_actors", "stall")
             with pytest.raises(StorageError, match=r"timed out after 1\.5 s while"):
                 await store.load("A/a")
-            with anyio.fail_after(20):
-                while any(session._connection.socket.fileno() >= 0 for session in idle):
-                    assert await store.load("A/a") is None
+            await until(lambda: all(session._connection.socket.fileno() < 0 for session in idle))
+            assert await store.load("A/a") is None
 
 
 async def test_read_only_primary_is_rejected_only_for_read_write(postgres_server):
