@@ -316,6 +316,24 @@ async def test_wait_for_termination_returns_before_stop_does(grpc, aio):
         assert results == [False]
 
 
+async def test_cancelling_stop_does_not_end_the_grace_period(grpc, aio):
+    async def unary(request, context):
+        started.set()
+        await finish.wait()
+        return b"done"
+
+    started, finish = anyio.Event(), anyio.Event()
+    async with serving_aio(grpc, unary) as (server, channel, _):
+        pending = channel.unary_unary("/t/U")(b"")
+        await started.wait()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(server.stop, HANG)
+            await anyio.wait_all_tasks_blocked()
+            tasks.cancel_scope.cancel()
+        finish.set()
+        assert await pending == b"done"
+
+
 @pytest.mark.slow
 async def test_stop_does_not_wait_for_a_slow_cleanup(grpc, aio):
     async def unary(request, context):

@@ -205,8 +205,8 @@ class Server(BaseServer, _base_server.Server):
     async def stop(self, grace: float | None) -> None:
         """Reject new calls, cancel open ones after ``grace`` seconds, and wait briefly for their handlers.
 
-        Of concurrent calls, the shortest grace period applies. Cancelling this stops the server immediately. A handler
-        that awaits this is cancelled like any other.
+        Of concurrent calls, the shortest grace period applies. Cancelling this does not shorten it. A handler that
+        awaits this is cancelled like any other.
         """
         self._release_ports()
         if self._started and not self._stopped:
@@ -214,11 +214,7 @@ class Server(BaseServer, _base_server.Server):
             self._stopping = True
             # In a task of its own: the caller may be a handler, which the shutdown cancels and waits for.
             self._shutdowns.append(Background(partial(self._shut_down, grace)))
-            try:
-                await self.wait_for_termination()
-            except BaseException:
-                self._native.close()
-                raise
+            await self.wait_for_termination()
             await anyio.lowlevel.checkpoint()  # other callers of wait_for_termination() return first
             failure, self._failure = self._failure, None
             if failure is not None:
