@@ -45,6 +45,12 @@ def test_connection_without_capacity_is_skipped():
     assert endpoint_of([one(0, capacity=0)], 1.0).take() == "new"
 
 
+def test_new_connection_is_assumed_to_have_the_stream_limit_of_the_previous_one():
+    assert endpoint_of([one(2), one(2, capacity=None)], 1.0).take() == "new"
+    only = one(2, capacity=None)
+    assert endpoint_of([only], 1.0).take() is only
+
+
 def test_expired_connection_takes_no_calls_and_is_closed_once_idle():
     idle, busy, young = connections = [one(0), one(1), one(0, created=10.0)]
     assert endpoint_of(connections, MAX_AGE - 1, limit=1).take() is idle

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 _UNKNOWN_CAPACITY: Final = 100
-"""The concurrent stream limit that is assumed until the server's SETTINGS arrive."""
+"""The stream limit that is assumed until one connection knows it. Otherwise each early call would open a connection."""
 MAX_AGE: Final = 3_600.0
 """Seconds after which a connection takes no new calls, so that DNS changes take effect."""
 
@@ -46,11 +46,9 @@ class Member:
         with self.scope:
             await self.channel.run()
 
-    def capacity(self) -> int:
-        """Return the connection's limit on concurrent streams."""
-        capacity = self.channel.transport.capacity
-        # Without an assumed limit, each of the first calls would open its own connection.
-        return _UNKNOWN_CAPACITY if capacity is None else capacity
+    def capacity(self) -> int | None:
+        """Return the connection's limit on concurrent streams; None until the server's SETTINGS arrive."""
+        return self.channel.transport.capacity
 
     def close(self) -> None:
         """Close the connection."""
@@ -117,8 +115,11 @@ class Endpoint:
         if usable and now - usable[0].created >= MAX_AGE:  # the oldest is the first to expire
             self.clean_up(inf)
             usable = [member for member in self.members if now - member.created < MAX_AGE]
+        capacity = _UNKNOWN_CAPACITY
         for chosen in usable:
-            if chosen.active < chosen.capacity():
+            if (known := chosen.capacity()) is not None:  # a new connection probably has the limit of the one before it
+                capacity = known
+            if chosen.active < capacity:
                 break
         else:
             if len(usable) < self.context.config.max_connections_per_endpoint:
