@@ -56,7 +56,7 @@ REFUSED = """\
 Unavailable: UNAVAILABLE: cannot connect to 127.0.0.1:50051: Python has no sockets in a browser
 ConfigurationError: cannot listen on 127.0.0.1:50051: Python has no sockets in a browser
 ConfigurationError: TLS is not available: this Python's ssl module is a stub, as in a browser
-ConfigurationError: no thread can be started for blocking calls: can't start new thread
+ConfigurationError: there is no event loop for a blocking call: no thread can be started: can't start new thread
 """
 
 

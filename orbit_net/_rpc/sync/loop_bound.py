@@ -84,7 +84,7 @@ class LoopBound(Generic[Kind]):
         thread.resources[opened] = None
         self._opened[thread] = opened
         if self._closed:  # by another thread, which may have missed it
-            thread.dismiss(opened)
+            thread.dismiss(opened)  # type: ignore[unreachable]
 
     def close(self) -> None:
         """Close the objects, and wait for that where possible. Idempotent, and allowed before any was opened."""

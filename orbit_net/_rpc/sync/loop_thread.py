@@ -201,7 +201,7 @@ class LoopThread:
 
     def _fail_to_start(self, error: RuntimeError) -> None:
         if not self._owner:
-            self.abandon(f"no thread can be started for blocking calls: {error}")
+            self.abandon(f"no thread can be started: {error}")
 
     # --- called on the loop ---
 
