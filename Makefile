@@ -19,7 +19,7 @@ STEPS ?= 1000000
 KILLS ?= 50
 WORK ?= one-by-one
 # Other interpreters run what depends on the interpreter; peers, generators, attacks, tools and long searches run once.
-UNIT := -m 'not once and not stress' --ignore=tests/tools/bench --ignore=tests/tools/benchmark --ignore=tests/system/chaos --ignore=tests/tools/cli --ignore-glob='tests/compat/test_api*' --ignore=tests/compat/test_rolling_upgrade.py --ignore=tests/compiler --ignore=tests/cluster/node/config --ignore=tests/system/conformance --ignore=tests/contract --ignore=tests/cluster/directory --ignore=tests/docs --ignore=tests/interop --ignore=tests/cluster/keyspace --ignore=tests/cluster/node --ignore=tests/cluster/auth --ignore=tests/telemetry
+UNIT := -m 'not once and not stress' --ignore=tests/tools/bench --ignore=tests/tools/benchmark --ignore=tests/system/chaos --ignore=tests/tools/cli --ignore-glob='tests/compat/test_api*' --ignore-glob='tests/compat/test_*_upgrade.py' --ignore=tests/compiler --ignore=tests/cluster/node/config --ignore=tests/system/conformance --ignore=tests/contract --ignore=tests/cluster/directory --ignore=tests/docs --ignore=tests/interop --ignore=tests/cluster/keyspace --ignore=tests/cluster/node --ignore=tests/cluster/auth --ignore=tests/telemetry
 # PyPy runs what its collector, its JIT and its own modules for sockets and TLS can break: the core and the parts that wait.
 # Codecs of others, examples, directories and attacks are the same Python on top of that, and would double the time.
 PYPY := -m 'not stress and (jit or not once)' tests/rpc/http2 tests/rpc/codec tests/cluster/model tests/rpc/transport tests/rpc/client tests/rpc/server tests/rpc/sync/test_interruptions.py tests/cluster/actors tests/cluster/raft

@@ -120,7 +120,7 @@ fn invoked(message: MessageProto) -> Option<MessageProto> {
     let content = match call(&asked) {
         Ok(value) => Content::InvocationResponse(InvocationResponseProto { value: value.to_string() }),
         Err(description) => {
-            Content::InvocationResponseError(InvocationResponseErrorProto { description, platform: "rust".to_owned() })
+            Content::InvocationResponseError(InvocationResponseErrorProto { description, platform: "rust".to_owned(), ..Default::default() })
         }
     };
     Some(MessageProto {
