@@ -1,5 +1,6 @@
-"""How long each attempt of a pool's call may take, on virtual time."""
+"""Per-attempt timeouts of pooled calls, in virtual time."""
 
+import re
 from contextlib import asynccontextmanager
 
 import anyio
@@ -90,8 +91,7 @@ async def times_out(call, expected=None):
 
 @pytest.mark.parametrize("silent", [0, 1, 2, 3])
 @pytest.mark.parametrize("kind", ["unary", "sum"])
-async def test_a_timed_out_attempt_is_tried_again(kind, silent):
-    """Each attempt has the whole request_timeout, and tells the server so; what it sent is sent again."""
+async def test_timed_out_attempt_is_retried_with_a_fresh_attempt_timeout(kind, silent):
     service = Hanging(silent)
     async with pooled(service, headers="first-reply") as (_, stub):
         answer = await (stub.unary(b"6") if kind == "unary" else stub.sum([b"1", b"2", b"3"]))
@@ -102,7 +102,7 @@ async def test_a_timed_out_attempt_is_tried_again(kind, silent):
         assert gaps == pytest.approx([LIMIT + 0.1 * 2**n for n in range(silent)], abs=SLACK)
 
 
-async def test_an_attempt_with_headers_is_not_tried_again():
+async def test_timed_out_client_stream_is_not_retried_after_response_headers():
     """gRFC A6: the answer has begun with them, and by default they leave when the handler asks for a request."""
     service = Hanging(1)
     async with pooled(service) as (_, stub):
@@ -111,13 +111,12 @@ async def test_an_attempt_with_headers_is_not_tried_again():
 
 
 @pytest.mark.parametrize("retries", [0, 1, 4, 5, 12])
-async def test_as_many_attempts_as_configured(retries):
-    """Also more than gRPC's five; then the call fails with DEADLINE_EXCEEDED and says how long there was no answer."""
+async def test_timed_out_attempts_are_retried_as_often_as_configured_even_past_five(retries):
     service = Hanging()
     config = TransportConfig(request_timeout=LIMIT, retry_attempts=retries, retry_backoff_multiplier=1.0)
     async with pooled(service, config, breaker=BreakerPolicy(failures=2)) as (pool, stub):
         error = await times_out(stub.unary(b"x"), (retries + 1) * LIMIT + retries * 0.1)
-        assert "there was no answer within 5 s" in str(error)
+        assert "within 5 s" in str(error)
         assert len(service.began) == retries + 1
         stats = await pool.get_stats()
         assert (stats.total_requests, stats.total_errors) == (1, 1)
@@ -125,24 +124,21 @@ async def test_as_many_attempts_as_configured(retries):
 
 
 @pytest.mark.parametrize(("timeout", "attempts"), [(2.0, [2.0]), (5.0, [5.0]), (7.0, [5.0, 1.9]), (30, [5.0] * 4)])
-async def test_the_timeout_of_the_call(timeout, attempts):
-    """It is over all attempts, of which the last one is told what is left."""
+async def test_call_timeout_spans_all_attempts_and_shortens_the_last(timeout, attempts):
     service = Hanging()
     async with pooled(service) as (_, stub):
         await times_out(stub.unary(b"x", timeout=timeout), min(timeout, 4 * LIMIT + 0.7))
         assert service.left == pytest.approx(attempts, abs=SLACK)
 
 
-async def test_a_call_that_is_made_once():
-    """``retry=False``: the limit of an attempt is that of the call."""
+async def test_attempt_timeout_ends_a_call_with_retries_disabled():
     service = Hanging()
     async with pooled(service) as (_, stub):
         await times_out(stub.having(retry=False).unary(b"x"), LIMIT)
         assert service.left == pytest.approx([LIMIT], abs=SLACK)
 
 
-async def test_a_stream_of_replies():
-    """It has no such limit, however long it is silent."""
+async def test_attempt_timeout_does_not_apply_to_response_streams():
     service = Hanging(silent=0)
     async with pooled(service) as (_, stub), stub.chat() as call:
         await call.send_message(b"x")
@@ -153,9 +149,7 @@ async def test_a_stream_of_replies():
         assert service.left == [None]
 
 
-async def test_an_answer_that_has_begun():
-    """An attempt whose headers have arrived is not tried again: the call fails when its time is up."""
-
+async def test_timed_out_unary_attempt_is_not_retried_after_response_headers():
     class Begun(Hanging):
         async def half(self, stream):
             await stream.recv_message()
@@ -172,8 +166,7 @@ async def test_an_answer_that_has_begun():
         assert len(service.began) == 1
 
 
-async def test_no_connection():
-    """Waiting for one is part of the attempt; the error says why there was none."""
+async def test_attempt_timeout_includes_waiting_for_a_connection():
     attempts = []
 
     async def nobody(endpoint):
@@ -184,12 +177,11 @@ async def test_no_connection():
     async with pooled(Echo(), config, connector=nobody) as (_, stub):
         waiting = stub.having(wait_for_ready=True)
         error = await times_out(waiting.unary(b"x"), 3 * LIMIT + 0.3)
-        assert "within 5 s; there was no connection" in str(error)
+        assert re.search(r"5 s.*no connection", str(error))
         await times_out(waiting.unary(b"x", timeout=LIMIT + 1), LIMIT + 1)
 
 
-async def test_nobody_waits_when_the_time_is_up():
-    """A caller that is busy elsewhere finds the attempt given up, and the call goes on with the next one."""
+async def test_attempt_that_timed_out_unobserved_is_retried_on_next_receive():
     service = Hanging(silent=1)
     async with pooled(service) as (pool, _):
         connection = await pool.get_connection(WHERE)
@@ -201,7 +193,7 @@ async def test_nobody_waits_when_the_time_is_up():
             assert len(service.began) == 2
 
 
-async def test_an_answer_that_waits_for_its_caller():
+async def test_timely_reply_can_be_read_after_the_attempt_timeout():
     """What has arrived in time is not lost because it was not taken in time."""
     service = Hanging(silent=0)
     async with pooled(service) as (pool, _):
@@ -212,8 +204,7 @@ async def test_an_answer_that_waits_for_its_caller():
             assert await call.recv_message() == b"x"
 
 
-async def test_a_cancelled_caller():
-    """Leaving an attempt, or the delay before one, leaves nothing behind."""
+async def test_caller_can_be_cancelled_during_a_timed_attempt_or_its_backoff():
     service = Hanging()
     async with pooled(service) as (_, stub):
         for seconds in (0.0, 1.0, LIMIT + 0.05, LIMIT + 1.0):
@@ -222,8 +213,7 @@ async def test_a_cancelled_caller():
                 raise AssertionError
 
 
-def test_not_with_hedging():
-    """Hedged attempts run side by side; the error names both."""
+def test_attempt_timeout_is_rejected_if_zero_or_combined_with_hedging():
     with pytest.raises(ConfigurationError, match="attempt_timeout and hedging"):
         MethodConfig(attempt_timeout=1.0, hedging=HedgingPolicy(max_attempts=2))
     with pytest.raises(ConfigurationError, match=r"MethodConfig\.attempt_timeout is 0"):

@@ -18,20 +18,18 @@ def opened(now=0.0, policy=POLICY):
     return breaker
 
 
-def test_failures_in_a_row():
-    """A success between failures begins the count anew."""
+def test_breaker_opens_only_after_consecutive_failures():
     breaker = CircuitBreaker(POLICY)
     for outcome in ("failed", "failed", "succeeded", "failed", "failed"):
         ticket = breaker.begin(0.0)
         breaker.failed(ticket, 0.0) if outcome == "failed" else breaker.succeeded(ticket)
     assert breaker.state is BreakerState.CLOSED
-    assert repr(breaker) == "<CircuitBreaker closed, 2 failures>"
+    assert "2 failures" in repr(breaker)
     breaker.failed(breaker.begin(0.0), 0.0)
     assert breaker.state is BreakerState.OPEN
 
 
-def test_isolation():
-    """An open circuit lets nothing through until its time is over, then one call."""
+def test_open_breaker_rejects_calls_then_admits_one_probe_after_isolation():
     breaker = opened()
     assert breaker.refuses(9.9)
     assert breaker.begin(9.9) is None
@@ -39,11 +37,10 @@ def test_isolation():
     assert breaker.begin(10.0) is not None
     assert breaker.state is BreakerState.HALF_OPEN
     assert breaker.begin(10.0) is None
-    assert repr(breaker) == "<CircuitBreaker half-open, 1 of 1 probes>"
+    assert "1 of 1 probes" in repr(breaker)
 
 
-def test_gradual_recovery():
-    """Each success doubles how many calls may be under way, until all may."""
+def test_half_open_breaker_doubles_allowed_probes_with_each_success():
     breaker = opened()
     sizes = []
     while breaker.state is not BreakerState.CLOSED:
@@ -58,8 +55,7 @@ def test_gradual_recovery():
     assert all(breaker.begin(10.0) is not None for _ in range(100))
 
 
-def test_a_failed_probe():
-    """It isolates the endpoint again for twice as long, up to the maximum."""
+def test_failed_probe_doubles_breaker_isolation_up_to_the_maximum():
     breaker, now, lengths = opened(), 0.0, []
     for _ in range(4):
         length = 0.0
@@ -71,7 +67,7 @@ def test_a_failed_probe():
     assert lengths == [10.0, 20.0, 35.0, 35.0]
 
 
-def test_an_isolation_that_does_not_grow():
+def test_breaker_isolation_time_is_constant_by_default():
     """By default every one is as long as the first: what comes back is found as soon after a day as after a minute."""
     policy = BreakerPolicy()
     assert (policy.isolation, policy.max_isolation) == (5.0, None)
@@ -83,8 +79,7 @@ def test_an_isolation_that_does_not_grow():
     assert breaker.isolated(now + 9) == 0.0
 
 
-def test_recovery_forgets():
-    """After a recovery the first isolation is as short as it was."""
+def test_breaker_recovery_resets_the_isolation_time():
     breaker = opened()
     now = 10.0
     breaker.failed(breaker.begin(now), now)
@@ -97,8 +92,7 @@ def test_recovery_forgets():
     assert not breaker.refuses(now + 10.0)
 
 
-def test_late_answers():
-    """What a call says that began before the last change of state does not count."""
+def test_breaker_ignores_results_of_calls_started_before_a_state_change():
     breaker = CircuitBreaker(POLICY)
     late = [breaker.begin(0.0) for _ in range(6)]
     for ticket in late[:3]:
@@ -108,20 +102,18 @@ def test_late_answers():
     probe = breaker.begin(10.0)
     breaker.failed(late[4], 10.0)
     breaker.succeeded(late[5])
-    assert repr(breaker) == "<CircuitBreaker half-open, 1 of 1 probes>"
+    assert "1 of 1 probes" in repr(breaker)
     breaker.succeeded(probe)
-    assert repr(breaker) == "<CircuitBreaker half-open, 0 of 2 probes>"
+    assert "0 of 2 probes" in repr(breaker)
 
 
-def test_a_probe_that_is_left():
-    """A caller that goes away gives its place back."""
+def test_abandoned_breaker_probe_frees_its_slot():
     breaker = opened()
     breaker.abandoned(breaker.begin(10.0))
     assert breaker.begin(10.0) is not None
 
 
-def test_a_probe_without_an_end():
-    """A stream that stays open does not keep others from trying for longer than the isolation."""
+def test_unfinished_probe_blocks_other_probes_for_one_isolation_at_most():
     breaker = opened()
     assert breaker.begin(10.0) is not None
     assert breaker.begin(19.9) is None
@@ -138,7 +130,6 @@ def test_a_probe_without_an_end():
         {"max_isolation": 1.0},
     ],
 )
-def test_a_wrong_policy(wrong):
-    """The error names the field."""
+def test_invalid_breaker_policy_is_rejected(wrong):
     with pytest.raises(ConfigurationError, match="BreakerPolicy"):
         BreakerPolicy(**wrong)

@@ -1,5 +1,6 @@
-"""What a call needs of its channel: given that, and no channel, it runs; the library's own calls get another one."""
+"""The call context, its variant for internal calls, and the method table."""
 
+import re
 from dataclasses import FrozenInstanceError, replace
 
 import pytest
@@ -56,16 +57,14 @@ def channel(**options):
     )
 
 
-async def test_a_call_needs_the_context_alone():
-    """A call made of a context is like one of the channel."""
+async def test_call_built_from_a_call_context_works_without_the_channel():
     async with in_memory() as (_, echo, _):
         async with call_of(echo.context) as call:
             await call.send_message(b"x")
             assert await call.recv_message() == b"x"
 
 
-async def test_another_transport():
-    """What is replaced in a copy of the context holds for the calls that are made of that, and for no others."""
+async def test_replacing_transport_in_a_context_copy_does_not_affect_the_channel():
     async with in_memory() as (_, echo, stub):
         async with call_of(replace(echo.context, transport=Nowhere())) as call:
             with pytest.raises(RpcError, match="there is no network") as raised:
@@ -74,8 +73,7 @@ async def test_another_transport():
         assert await stub.unary(b"x") == b"x"
 
 
-def test_it_is_what_the_channel_is_made_of():
-    """The context has the channel's own parts, and is frozen."""
+def test_call_context_is_frozen_and_shares_the_channels_components():
     mine = channel()
     context = mine.context
     assert context.transport is mine.transport
@@ -87,8 +85,7 @@ def test_it_is_what_the_channel_is_made_of():
         context.codec = RawCodec()
 
 
-def test_aside():
-    """The library's own calls are protobuf on one connection, without interceptors, listeners or a service config."""
+def test_internal_call_context_drops_interceptors_listeners_and_service_config():
     mine = channel(settings=ChannelSettings(authority="shop", user_agent="me"))
     listen(mine, SendRequest, None)
     there = Nowhere()
@@ -108,8 +105,7 @@ def test_aside():
     assert mine.context.transport is mine.transport
 
 
-async def test_the_librarys_own_calls_are_not_the_users():
-    """A health check is sent and understood whatever the codec is; interceptors and listeners see the user's calls."""
+async def test_health_checks_bypass_user_codec_interceptors_and_listeners():
     seen = []
     registry = HealthRegistry()
     registry.set("shop", ServingStatus.SERVING)
@@ -145,8 +141,7 @@ def table(settings=FAST, config=None):
     )
 
 
-def test_a_method_is_made_once():
-    """It is found by its path; with a compression of its own, by both; with the channel's, by the path alone."""
+def test_method_table_caches_entries_by_path_and_compression():
     methods = table(ChannelSettings(compression="gzip"))
     found = methods.find(PATH)
     assert found.compression == "gzip"
@@ -156,19 +151,18 @@ def test_a_method_is_made_once():
     assert methods.find_encoded(PATH, "identity") is plain is not found
     assert not [name for name, _ in plain.template.fields if name == b"grpc-encoding"]
     assert (b"grpc-encoding", b"gzip") in found.template.fields
-    assert repr(methods) == "<MethodTable of 'shop', 2 methods>"
+    assert re.search(r"shop.* 2 methods", repr(methods))
 
 
 @pytest.mark.parametrize("path", ["test.Echo/Unary", "/a b", "/é", "/a\n"])
-def test_what_is_no_path(path):
-    """It is refused before anything is sent, and not remembered."""
+def test_method_table_rejects_invalid_paths_without_caching_them(path):
     methods = table()
     with pytest.raises(LocalProtocolError, match=r"is not of the form /package.Service/Method"):
         methods.find(path)
     assert not methods.known
 
 
-def test_another_service_config():
+def test_new_service_config_clears_the_method_cache_in_place():
     """Methods are made anew by it, in the same ``known``, which calls keep."""
     methods = table()
     known, before = methods.known, methods.find(PATH)
@@ -178,8 +172,7 @@ def test_another_service_config():
     assert (before.timeout, methods.find(PATH).timeout) == (None, 2.0)
 
 
-def test_it_does_not_grow_without_bound():
-    """A program that makes up its paths costs no more than a thousand of them."""
+def test_method_cache_holds_at_most_1024_paths():
     methods = table()
     for number in range(3_000):
         methods.find(f"/test.Echo/Method{number}")

@@ -1,4 +1,4 @@
-"""What a call costs in calls of Python functions, both sides together: no neighbour on the machine disturbs them."""
+"""Cost of an RPC in Python function calls and writes, which do not depend on machine load."""
 
 import sys
 
@@ -42,8 +42,8 @@ async def functions(stub, **options):
 
 @pytest.mark.slow
 @pytest.mark.cpython
-async def test_a_deadline_is_cheap():
-    """The same one or another one each time: no timer of the event loop, no look at headers that are known."""
+async def test_deadline_adds_few_function_calls_to_an_rpc():
+    """Constant and varying timeouts need no event loop timer and no second parse of cached headers."""
     async with in_memory() as (_, _, stub):
         plain = await functions(stub)
         same = await functions(stub, timeout=30.0)
@@ -55,9 +55,7 @@ async def test_a_deadline_is_cheap():
 
 @pytest.mark.slow
 @pytest.mark.cpython
-async def test_constant_metadata_is_cheap_beside_what_varies():
-    """Fifty entries that are the same each time cost the client two functions each, and the server none."""
-
+async def test_constant_metadata_adds_about_two_function_calls_per_entry():
     def with_id(number):
         return {"x-request-id": f"{number:08}"}
 
@@ -74,7 +72,7 @@ async def passing(call, proceed):
 
 @pytest.mark.slow
 @pytest.mark.cpython
-async def test_an_interceptor_that_passes_on_is_cheap():
+async def test_pass_through_interceptor_adds_few_function_calls_to_an_rpc():
     """On a server it is itself and the chain; on a client there is the scope that holds its deadline."""
     async with in_memory() as (_, _, stub):
         plain = await functions(stub)
@@ -88,7 +86,7 @@ async def test_an_interceptor_that_passes_on_is_cheap():
 
 
 @pytest.mark.parametrize("interceptors", [(), (passing,)])
-async def test_a_unary_request_leaves_in_one_write(interceptors):
+async def test_unary_request_is_sent_in_one_write(interceptors):
     """Headers and message, also past an interceptor: each write is a system call, and may wake the server once more."""
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
@@ -103,7 +101,7 @@ async def test_a_unary_request_leaves_in_one_write(interceptors):
 
 
 @pytest.mark.parametrize(("calls", "parts"), [(4, 2), (8, 2), (64, 2), (96, 3)])
-async def test_a_batch_of_calls_leaves_in_parts(calls, parts):
+async def test_batch_of_messages_is_flushed_in_two_or_three_writes(calls, parts):
     """So that the peer works on the first part while the rest is prepared; and not one by one, which costs more."""
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
@@ -151,9 +149,7 @@ async def test_a_socket_that_fills_within_a_batch_leaves_the_rest_to_the_writer(
                     assert await stream.recv_message() == b"%d" % number
 
 
-async def test_an_interceptor_that_waits_holds_nothing_back():
-    """The headers leave when it waits behind them, and when the message cannot be sent, as do those of other calls."""
-
+async def test_interceptor_waiting_after_next_does_not_delay_request_headers():
     async def waiting(call, proceed):
         await proceed(call)
         await until(lambda: len(begun) == 1)

@@ -24,7 +24,7 @@ class Authorization(Echo):
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_provider_supplies_metadata_and_a_blocking_one_runs_in_a_thread(blocking):
+async def test_credentials_provider_adds_metadata_and_runs_in_a_thread_if_blocking(blocking):
     seen = []
 
     def provide(context):

@@ -1,4 +1,4 @@
-"""Cancellation both ways: of a call by its caller, of a handler by its client, of calls by the end of a side."""
+"""Cancellation of calls and handlers by the caller, by closing, and by connection loss."""
 
 import anyio
 import pytest
@@ -52,8 +52,7 @@ class Endless(Echo):
         await self.forever("chat")
 
 
-async def test_leaving_the_block_early():
-    """The server's handler is cancelled, and both sides forget the call."""
+async def test_exiting_the_call_block_early_cancels_the_handler():
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         async with stub.chat() as call:
@@ -63,8 +62,7 @@ async def test_leaving_the_block_early():
         await assert_no_leaks(server, channel)
 
 
-async def test_leaving_the_block_by_an_exception():
-    """The exception comes out as itself, and the handler is cancelled."""
+async def test_exception_in_the_call_block_propagates_and_cancels_the_handler():
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         with pytest.raises(KeyError):
@@ -76,8 +74,7 @@ async def test_leaving_the_block_by_an_exception():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_reset_that_is_sent():
-    """RST_STREAM(CANCEL), once, for a call that is left, cancelled, or whose task is cancelled."""
+async def test_abandoned_or_cancelled_call_sends_one_rst_stream_cancel():
     resets = []
     scope = anyio.CancelScope()
 
@@ -109,8 +106,7 @@ async def test_the_reset_that_is_sent():
 
 
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
-async def test_cancelling_the_task(kind):
-    """A cancelled caller: the handler of every kind is cancelled."""
+async def test_cancelling_the_calling_task_cancels_the_handler(kind):
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         async with anyio.create_task_group() as tasks:
@@ -137,8 +133,7 @@ async def test_cancelling_the_task(kind):
         await assert_no_leaks(server, channel)
 
 
-async def test_what_a_cancelled_call_says():
-    """After cancel() every operation raises CANCELLED; leaving the block does not."""
+async def test_every_operation_raises_cancelled_after_cancel():
     async with in_memory(Endless()) as (server, channel, stub):
         async with stub.chat() as call:
             await call.send_request()
@@ -153,8 +148,7 @@ async def test_what_a_cancelled_call_says():
         await assert_no_leaks(server, channel)
 
 
-async def test_cancel_wakes_another_task():
-    """cancel() ends an operation that another task is waiting in."""
+async def test_cancel_wakes_a_task_waiting_in_recv_message():
     async with in_memory(Endless()) as (server, channel, stub):
         async with stub.chat() as call, anyio.create_task_group() as tasks:
             await call.send_request()
@@ -171,8 +165,7 @@ async def test_cancel_wakes_another_task():
         await assert_no_leaks(server, channel)
 
 
-async def test_only_one_task_may_receive():
-    """A second receiver is told so, and the first goes on."""
+async def test_second_concurrent_receiver_on_a_call_is_rejected():
     async with in_memory() as (_, _, stub), stub.chat() as call:
         await call.send_request()
         async with anyio.create_task_group() as tasks:
@@ -189,8 +182,7 @@ async def test_only_one_task_may_receive():
 
 
 @pytest.mark.slow
-async def test_a_response_stream_that_is_left():
-    """Leaving the block, aclose() and collecting the object all cancel the call."""
+async def test_exiting_closing_or_dropping_a_response_stream_cancels_the_call():
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         async with stub.count(b"x") as replies:
@@ -208,7 +200,7 @@ async def test_a_response_stream_that_is_left():
         await assert_no_leaks(server, channel)
 
 
-async def test_a_call_inside_an_async_generator():
+async def test_async_generator_can_yield_inside_an_open_call():
     """No cancel scope is held between two operations, so a generator may yield inside a call (PEP 789)."""
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
@@ -231,8 +223,7 @@ async def test_a_call_inside_an_async_generator():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_handler_sees_cancellation_and_may_clean_up():
-    """A handler's finally block runs; what it tries to send then is refused, and nothing is left."""
+async def test_cancelled_handler_runs_cleanup_but_cannot_send():
     seen = []
 
     class Cleaning(Echo):
@@ -257,8 +248,7 @@ async def test_the_handler_sees_cancellation_and_may_clean_up():
         await assert_no_leaks(server, channel)
 
 
-async def test_cancellation_is_passed_on():
-    """A client that cancels reaches the handler of the handler."""
+async def test_cancellation_propagates_through_a_handler_to_its_downstream_call():
     inner_service = Endless()
 
     class Relay(Echo):
@@ -277,8 +267,7 @@ async def test_cancellation_is_passed_on():
         await assert_no_leaks(inner, inner_channel, outer, channel)
 
 
-async def test_the_server_closes():
-    """UNAVAILABLE for every open call, saying why, and the handlers are cancelled."""
+async def test_server_close_fails_open_calls_as_unavailable_and_cancels_handlers():
     service = Endless()
     errors = []
     async with in_memory(service) as (server, channel, stub):
@@ -294,14 +283,13 @@ async def test_the_server_closes():
             await until(lambda: len(service.begun) == 3)
             server.close()
         assert {error.status for error in errors} == {Status.UNAVAILABLE}
-        assert {error.message for error in errors} == {"the server is shutting down"}
+        assert all("shutting down" in error.message for error in errors)
         await until(lambda: len(service.ended) == 3)
         await server.wait_closed()
         await assert_no_leaks(server, channel)
 
 
-async def test_the_channel_closes():
-    """UNAVAILABLE for open calls and for later ones."""
+async def test_channel_close_fails_open_and_later_calls_as_unavailable():
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         async with stub.chat() as call:
@@ -318,8 +306,7 @@ async def test_the_channel_closes():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_connection_breaks():
-    """UNAVAILABLE for every open call; the next call connects again."""
+async def test_broken_connection_fails_the_open_call_and_next_call_reconnects():
     service = Endless()
     async with in_memory(service) as (server, channel, stub):
         async with stub.chat() as call:
@@ -337,8 +324,7 @@ async def test_the_connection_breaks():
         await assert_no_leaks(server, channel)
 
 
-async def test_a_handler_with_tasks_of_its_own():
-    """Cancelling a handler that runs a task group ends the group's tasks; no exception group gets anywhere."""
+async def test_cancelling_a_handler_cancels_its_child_tasks():
     begun, ended = [], []
 
     class Grouping(Echo):

@@ -82,8 +82,7 @@ KINDS = ["waiting", "endless", "grouping", "plain"]
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("hedged", [False, True])
-async def test_an_answer_ends_the_call(kind, hedged):
-    """The reply comes although the iterator does not end, which is closed by then, in the task that ran it."""
+async def test_early_reply_ends_the_call_and_closes_the_request_iterator(kind, hedged):
     hedging = HedgingPolicy(max_attempts=2, hedging_delay=60)
     config = ServiceConfig(methods=(MethodConfig(hedging=hedging),)) if hedged else None
     async with in_memory(Early(), service_config=config) as (server, channel, stub):
@@ -95,8 +94,7 @@ async def test_an_answer_ends_the_call(kind, hedged):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_an_error_ends_the_call(kind):
-    """A status that comes instead of a reply is raised although the iterator does not end, which is closed."""
+async def test_early_error_status_ends_the_call_and_closes_the_request_iterator(kind):
     async with in_memory(Early()) as (server, channel, stub):
         requests = Requests(b"no")
         with pytest.raises(RpcError, match="not you") as raised:
@@ -109,9 +107,7 @@ async def test_an_error_ends_the_call(kind):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-async def test_the_deadline_and_the_caller_end_the_call(kind):
-    """Neither a deadline nor a cancellation waits for the iterator, which is closed when the call is over."""
-
+async def test_deadline_and_cancellation_close_an_unfinished_request_iterator(kind):
     class Silent(Echo):
         async def sum(self, requests):
             await anyio.sleep_forever()
@@ -137,9 +133,7 @@ class Odd(BaseException):
 
 @pytest.mark.parametrize("error", [KeyError("mine"), Odd("mine"), BaseExceptionGroup("mine", [Odd()])], ids=repr)
 @pytest.mark.parametrize("asynchronous", [True, False])
-async def test_what_the_iterator_raises_is_raised(error, asynchronous):
-    """The caller sees the exception itself, whatever its class, and the channel goes on."""
-
+async def test_request_iterator_exception_reaches_the_caller_unchanged(error, asynchronous):
     async def failing():
         yield b"1"
         raise error
@@ -157,9 +151,7 @@ async def test_what_the_iterator_raises_is_raised(error, asynchronous):
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit])
-async def test_an_interrupt_reaches_the_caller(error):
-    """It comes out of the call, not out of the task that sends, so that the program can close in order."""
-
+async def test_interrupt_in_request_iterator_reaches_the_caller(error):
     async def interrupted():
         yield b"1"
         raise error
@@ -171,7 +163,7 @@ async def test_an_interrupt_reaches_the_caller(error):
         await assert_no_leaks(server, channel)
 
 
-async def test_a_generator_exit_is_no_end_of_anything():
+async def test_generator_exit_in_request_iterator_becomes_runtime_error():
     """A bare GeneratorExit of an iterator is told as a RuntimeError: it would end a generator of the caller's."""
 
     class Exiting:
@@ -187,9 +179,7 @@ async def test_a_generator_exit_is_no_end_of_anything():
         await assert_no_leaks(server, channel)
 
 
-async def test_an_iterator_that_fails_when_it_is_cancelled():
-    """The call has its reply by then: it is returned."""
-
+async def test_reply_is_returned_although_request_iterator_fails_on_cancellation():
     async def stubborn():
         try:
             yield b"1"
@@ -202,7 +192,7 @@ async def test_an_iterator_that_fails_when_it_is_cancelled():
         await assert_no_leaks(server, channel)
 
 
-async def test_an_iterator_whose_closing_fails(caplog):
+async def test_error_while_closing_the_request_iterator_is_logged(caplog):
     """The error of a generator that is closed at its ``yield`` is in the log: it comes too late for the caller."""
 
     async def failing():
@@ -218,8 +208,7 @@ async def test_an_iterator_whose_closing_fails(caplog):
     assert "not that way" in caplog.text
 
 
-async def test_a_fresh_iterator_is_closed_and_its_source_is_not():
-    """What ``__aiter__`` of the argument made is closed; the argument itself is the caller's."""
+async def test_call_closes_the_request_iterator_but_not_its_iterable():
     closed = []
 
     class Source:
@@ -241,9 +230,7 @@ async def test_a_fresh_iterator_is_closed_and_its_source_is_not():
     assert closed == ["iterator"]
 
 
-async def test_an_iterator_of_the_barest_kind():
-    """An object with nothing but ``__anext__`` behind ``__aiter__`` is enough."""
-
+async def test_request_iterator_needs_only_anext():
     class Numbers:
         def __init__(self):
             self.left = [b"3", b"2", b"1"]
@@ -261,9 +248,7 @@ async def test_an_iterator_of_the_barest_kind():
         assert await stub.sum(Source()) == b"6"
 
 
-async def test_a_hook_that_refuses_a_message():
-    """An RpcError of a hook for sending is the call's, also where the sending task meets it."""
-
+async def test_send_hook_error_in_the_sender_task_fails_the_call():
     async def refuse(message):
         raise RpcError(Status.RESOURCE_EXHAUSTED, "too much")
 
@@ -281,8 +266,7 @@ async def test_a_hook_that_refuses_a_message():
         await assert_no_leaks(server, channel)
 
 
-async def test_an_endless_iterable_leaves_time_for_others():
-    """A plain iterable that is never waited for does not keep other tasks from running."""
+async def test_sending_from_a_sync_iterable_yields_to_other_tasks():
     turns = []
 
     async def watch():
@@ -305,8 +289,7 @@ async def test_an_endless_iterable_leaves_time_for_others():
     assert len({number for number in turns if 0 < number < 1_000}) >= 7
 
 
-async def test_a_call_that_finds_no_server():
-    """It fails, and the iterator was never begun."""
+async def test_request_iterator_is_not_started_if_the_connection_fails():
     async with Channel("127.0.0.1:1", codec=RawCodec()) as channel:
         requests = Requests()
         with pytest.raises(RpcError) as raised:

@@ -1,4 +1,4 @@
-"""Closing a call from one task wakes every other task that waits on it, and a closed call is of no use any more."""
+"""Closing a call wakes every task that waits on it and fails later operations."""
 
 import anyio
 import pytest
@@ -113,8 +113,7 @@ RECEIVING = ("recv_message", "recv_initial_metadata", "recv_trailing_metadata")
 @WAYS
 @CONFIGS
 @pytest.mark.parametrize("receiving", RECEIVING)
-async def test_waiting_to_receive_and_to_send(way, config, receiving):
-    """A task that receives and several that wait for room are woken, however the call is closed."""
+async def test_closing_a_call_wakes_its_blocked_receiver_and_senders(way, config, receiving):
     service = Silent()
     async with in_memory(service, service_config=config) as (server, channel, stub), anyio.create_task_group() as tasks:
         call = stub.chat()
@@ -133,9 +132,7 @@ async def test_waiting_to_receive_and_to_send(way, config, receiving):
 
 @WAYS
 @CONFIGS
-async def test_waiting_for_a_connection(way, config):
-    """Tasks that wait for a connection that is not made are woken."""
-
+async def test_closing_a_call_wakes_tasks_waiting_for_a_connection(way, config):
     async def never():
         await anyio.sleep_forever()
 
@@ -157,7 +154,7 @@ async def test_waiting_for_a_connection(way, config):
 
 @WAYS
 @CONFIGS
-async def test_waiting_for_a_free_stream(way, config):
+async def test_closing_a_queued_call_wakes_its_tasks_and_frees_its_queue_slot(way, config):
     """Tasks that wait because the server takes no more calls are woken, and the next call has the place."""
     service = Silent()
 
@@ -192,8 +189,7 @@ async def test_waiting_for_a_free_stream(way, config):
 
 @WAYS
 @pytest.mark.parametrize("hedged", [False, True])
-async def test_waiting_for_the_next_attempt(way, hedged):
-    """Tasks that wait for the delay before another attempt are woken, and the attempt is not made."""
+async def test_closing_a_call_in_backoff_wakes_its_tasks_and_cancels_the_retry(way, hedged):
     requests = []
 
     async def script(peer):
@@ -227,8 +223,7 @@ async def test_waiting_for_the_next_attempt(way, hedged):
 
 
 @WAYS
-async def test_waiting_for_the_interceptors(way):
-    """Tasks that wait while an interceptor opens the call are woken, the one that runs it included."""
+async def test_closing_a_call_wakes_tasks_waiting_for_an_interceptor(way):
     entered = []
 
     async def slow(call, go_on):
@@ -251,8 +246,7 @@ async def test_waiting_for_the_interceptors(way):
 
 @CONFIGS
 @pytest.mark.parametrize("begun", [False, True])
-async def test_closing_a_response_iterator(config, begun):
-    """aclose() of the replies wakes the task that iterates over them, also while that waits for its connection."""
+async def test_closing_a_response_stream_wakes_the_iterating_task(config, begun):
     service = Silent()
     gate = anyio.Event()
     async with in_memory(service, service_config=config) as (server, channel, stub), anyio.create_task_group() as tasks:
@@ -282,8 +276,7 @@ async def test_closing_a_response_iterator(config, begun):
 @WAYS
 @CONFIGS
 @pytest.mark.parametrize("intercepted", [False, True])
-async def test_a_call_that_was_closed_before_it_began(way, config, intercepted):
-    """Each operation raises CANCELLED at once, and nothing is begun: no interceptor, no watcher, no connection."""
+async def test_call_closed_before_start_raises_cancelled_and_never_connects(way, config, intercepted):
     seen = []
 
     async def watch(call, go_on):
@@ -328,8 +321,7 @@ async def opened(call):
 
 @WAYS
 @CONFIGS
-async def test_a_call_that_was_closed_on_its_way(way, config):
-    """Each operation raises CANCELLED at once, although messages may have arrived that nobody took."""
+async def test_call_closed_midway_raises_cancelled_despite_buffered_messages(way, config):
     async with in_memory(service_config=config) as (server, channel, stub):
         for operation in ("send", "end", *RECEIVING):
             call = stub.chat()
@@ -348,8 +340,7 @@ async def test_a_call_that_was_closed_on_its_way(way, config):
 
 
 @CONFIGS
-async def test_a_call_that_was_closed_after_its_end(config):
-    """Receiving goes on telling how it ended, as iterators do; sending raises CANCELLED instead of dropping."""
+async def test_completed_call_keeps_reporting_end_of_stream_after_close(config):
     async with in_memory(service_config=config) as (server, channel, stub):
         async with stub.chat() as call:
             await opened(call)
@@ -363,9 +354,7 @@ async def test_a_call_that_was_closed_after_its_end(config):
         await assert_no_leaks(server, channel)
 
 
-async def test_sending_on_a_call_that_was_answered_and_closed():
-    """A message for a server that has answered OK is dropped while the call is open, and refused when it is closed."""
-
+async def test_send_after_ok_status_is_dropped_until_close_then_raises_cancelled():
     async def script(peer):
         await peer.accept()
         frame = await peer.read(HeadersFrame)
@@ -384,9 +373,7 @@ async def test_sending_on_a_call_that_was_answered_and_closed():
             assert raised.value.status is Status.CANCELLED
 
 
-async def test_a_call_that_failed_and_was_closed():
-    """It goes on telling why it failed, also where that was not told before."""
-
+async def test_failed_call_keeps_raising_its_status_after_close():
     async def script(peer):
         await peer.accept()
         frame = await peer.read()
@@ -409,8 +396,7 @@ async def test_a_call_that_failed_and_was_closed():
         await assert_no_leaks(channel)
 
 
-async def test_a_stream_that_is_released():
-    """Whoever waits on the stream itself is woken, and there is nothing to wait for afterwards."""
+async def test_releasing_a_stream_wakes_its_receiver():
     async with in_memory() as (server, channel, stub), anyio.create_task_group() as tasks:
         call = stub.chat()
         await call.send_request()

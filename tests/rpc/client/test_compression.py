@@ -83,8 +83,7 @@ async def all_kinds(stub, **options):
 
 @pytest.mark.parametrize("server", [None, *ENCODINGS])
 @pytest.mark.parametrize("client", [None, *ENCODINGS])
-async def test_all_kinds_of_call(client, server):
-    """Each side's default holds for its own direction, in all four kinds; small messages travel plain."""
+async def test_each_sides_default_compression_applies_to_its_own_direction(client, server):
     spy = Spy()
     async with in_memory(
         spy,
@@ -100,8 +99,7 @@ async def test_all_kinds_of_call(client, server):
 
 
 @pytest.mark.parametrize("chosen", ENCODINGS)
-async def test_a_call_chooses(chosen):
-    """``compression=`` of a call wins over that of the stub, which wins over that of the channel."""
+async def test_call_compression_overrides_stub_which_overrides_channel(chosen):
     spy = Spy()
     other = next(name for name in ENCODINGS if name != chosen)
     async with in_memory(spy, channel_settings=ChannelSettings(compression=other)) as (_, channel, stub):
@@ -126,8 +124,7 @@ async def test_an_unknown_compression_is_refused_before_anything_is_sent():
             settings(accept_compression=("br",))
 
 
-async def test_single_messages_travel_plain():
-    """``compress=False`` of ``send_message``, on both sides of a call that compresses."""
+async def test_compress_false_sends_a_single_message_uncompressed():
     requests, replies = [], []
 
     class Half(Echo):
@@ -153,8 +150,7 @@ async def test_single_messages_travel_plain():
     assert replies == [True, False]
 
 
-async def test_a_handler_chooses():
-    """``set_compression`` wins over the server's default; not after the headers, and only what is known."""
+async def test_set_compression_overrides_server_default_until_headers_are_sent():
     errors = []
 
     class Choosing(Echo):
@@ -209,8 +205,7 @@ async def test_replies_are_compressed_only_as_the_client_accepts():
                 assert call._call.stream.headers.encoding == encoding
 
 
-async def test_a_server_that_accepts_nothing():
-    """UNIMPLEMENTED for a compressing call, and the next one that does not compress is served."""
+async def test_compressed_request_is_unimplemented_if_server_accepts_no_encoding():
     async with in_memory(
         settings=ServerSettings(accept_compression=()), channel_settings=ChannelSettings(compression="gzip")
     ) as (_, _, stub):
@@ -220,8 +215,7 @@ async def test_a_server_that_accepts_nothing():
         assert await stub.unary(TEXT, compression="identity") == TEXT
 
 
-async def test_the_limits_count_uncompressed_bytes():
-    """RESOURCE_EXHAUSTED in every direction: sending checks before compression, receiving after inflation."""
+async def test_message_size_limits_count_uncompressed_bytes():
     size = len(TEXT)
     squeezing = {"compression": "gzip"}
     for server, client, text in (
@@ -242,8 +236,7 @@ async def test_the_limits_count_uncompressed_bytes():
 
 
 @pytest.mark.slow
-async def test_many_compressed_messages_return_their_credit():
-    """Windows count what travelled: many times the window passes through one call."""
+async def test_compressed_messages_return_their_flow_control_credit():
     noise = Random(1).randbytes(30_000).hex().encode()
     async with in_memory(
         settings=ServerSettings(compression="gzip"), channel_settings=ChannelSettings(compression="deflate")
@@ -290,8 +283,7 @@ def answering(body, *headers):
         (message(GZIP, flag=2), "gzip", Status.INTERNAL, "flag of a message is 2"),
     ],
 )
-async def test_broken_replies(body, encoding, status, text):
-    """The fault is the status of the call, and the connection serves the next one."""
+async def test_undecompressable_reply_fails_the_call_but_not_the_connection(body, encoding, status, text):
     headers = [] if encoding is None else [("grpc-encoding", encoding)]
     async with scripted(answering(body, *headers)) as (channel, stub):
         for _ in range(2):
@@ -302,19 +294,17 @@ async def test_broken_replies(body, encoding, status, text):
         await assert_no_leaks(channel)
 
 
-async def test_plain_replies_under_an_encoding():
-    """An encoding that we do not know matters only to messages that are compressed with it."""
+async def test_uncompressed_reply_is_accepted_under_an_unknown_encoding():
     async with scripted(answering(message(b"plain"), ("grpc-encoding", "snappy"))) as (_, stub):
         assert await stub.unary(b"") == b"plain"
 
 
-async def test_a_gzip_reply():
-    """What the peer's own zlib made is read."""
+async def test_gzip_reply_from_a_foreign_server_is_decompressed():
     async with scripted(answering(message(GZIP, flag=1), ("grpc-encoding", "gzip"))) as (_, stub):
         assert await stub.unary(b"") == b"hello"
 
 
-async def test_a_bomb_as_a_reply():
+async def test_decompression_bomb_reply_fails_with_resource_exhausted():
     """RESOURCE_EXHAUSTED at the limit, and the connection lives (CVE-2024-37168)."""
     bomb = zlib.compress(bytes(12_000_000), 9, 31)
     async with scripted(answering(message(bomb, flag=1), ("grpc-encoding", "gzip"))) as (channel, stub):
@@ -324,8 +314,7 @@ async def test_a_bomb_as_a_reply():
         await assert_no_leaks(channel)
 
 
-async def test_the_request_headers_tell():
-    """grpc-encoding only in a call that compresses; grpc-accept-encoding always; the flag on the messages."""
+async def test_request_has_accept_encoding_always_and_encoding_only_if_compressing():
     seen = []
 
     async def script(peer):

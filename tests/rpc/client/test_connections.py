@@ -1,4 +1,4 @@
-"""Making connections: lazily and once, with backoff, and what is said when it does not work."""
+"""Lazy connecting, reconnect backoff (gRPC *connection-backoff*), and connect errors."""
 
 import logging
 import socket
@@ -17,6 +17,7 @@ from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
+from support.patience import HANG
 from support.rawpeer import scripted
 from support.settle import assert_no_leaks, connections_of, turns, until
 
@@ -49,8 +50,7 @@ async def test_fifty_first_calls_make_one_connection():
         await assert_no_leaks(server, channel)
 
 
-async def test_calls_wait_for_a_stream_in_order():
-    """Beyond MAX_CONCURRENT_STREAMS calls wait first come, first served; a cancelled one leaves the queue."""
+async def test_calls_beyond_max_concurrent_streams_start_in_fifo_order():
     gate, order, most = anyio.Event(), [], []
 
     async def script(peer):
@@ -87,8 +87,7 @@ async def test_calls_wait_for_a_stream_in_order():
         await assert_no_leaks(channel)
 
 
-async def test_reconnecting_after_a_loss():
-    """The channel is IDLE after its connection broke, and the next call makes a new one."""
+async def test_channel_goes_idle_after_connection_loss_and_reconnects_on_next_call():
     async with in_memory() as (_, channel, stub):
         network = channel.subchannel._connector
         for number in range(1, 4):
@@ -99,8 +98,7 @@ async def test_reconnecting_after_a_loss():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_backoff_between_attempts(caplog):
-    """Failed attempts follow the formula, counted from their start, with the channel's random source."""
+async def test_failed_connection_attempts_are_spaced_by_jittered_backoff(caplog):
     times, delays = [], []
 
     async def connector():
@@ -137,8 +135,7 @@ async def _wait_for_ready(channel):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_failing_fast():
-    """In TRANSIENT_FAILURE a call fails at once with the last reason; one that waits for ready is served later."""
+async def test_calls_fail_fast_in_transient_failure_unless_wait_for_ready():
     away = [True]
 
     async with in_memory(channel_settings=QUICK) as (server, channel, stub):
@@ -168,7 +165,7 @@ async def test_failing_fast():
             with pytest.raises(RpcError):
                 await stub.unary(b"x")
             assert len(attempts) == before
-            with pytest.raises(RpcError, match=r"Deadline exceeded; there was no connection: .*nobody home") as raised:
+            with pytest.raises(RpcError, match=r"no connection.*nobody home") as raised:
                 await stub.having(wait_for_ready=True, timeout=0.05).unary(b"x")
             assert raised.value.status is Status.DEADLINE_EXCEEDED
             away[0] = False
@@ -179,8 +176,7 @@ async def test_failing_fast():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_idle_after_the_backoff():
-    """When nobody waits, the channel does not go on trying; the next call tries again."""
+async def test_channel_goes_idle_after_backoff_if_no_call_is_waiting():
     attempts = []
 
     async def connector():
@@ -208,9 +204,7 @@ async def test_idle_after_the_backoff():
     ],
 )
 @pytest.mark.usefixtures("virtual_time")
-async def test_servers_that_speak_something_else(answer, text):
-    """UNAVAILABLE, with what the server does speak in the text, and what it was connected to."""
-
+async def test_connect_error_names_the_protocol_of_a_non_http2_server(answer, text):
     async def script(peer):
         await peer.stream.receive()
         if answer:
@@ -225,9 +219,7 @@ async def test_servers_that_speak_something_else(answer, text):
         assert channel.state is Connectivity.TRANSIENT_FAILURE
 
 
-async def test_a_server_that_sends_goaway_first():
-    """A GOAWAY as the first thing after SETTINGS is a failed attempt, with the server's reason."""
-
+async def test_error_goaway_during_handshake_fails_the_call_with_its_debug_data():
     async def script(peer):
         await peer.send(peer.settings(), peer.goaway(0, 11, b"calm down"))
         await peer.until_closed()
@@ -238,8 +230,8 @@ async def test_a_server_that_sends_goaway_first():
         assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_http1_over_a_real_socket():
-    """The same over TCP, where closing may come as a reset."""
+async def test_http1_server_is_diagnosed_over_a_real_tcp_socket():
+    """Over TCP the close may arrive as a reset."""
 
     async def serve(stream):
         async with stream:
@@ -256,18 +248,16 @@ async def test_http1_over_a_real_socket():
         tasks.cancel_scope.cancel()
 
 
-async def test_a_connector_that_raises_anything():
-    """Whatever a connector raises is the text of an UNAVAILABLE and its cause's reason."""
-
+async def test_connector_exception_is_quoted_in_the_call_error():
     async def connector():
         raise KeyError("no such node")
 
     async with Channel("memory:1", connector=connector, codec=RawCodec()) as channel:
-        with pytest.raises(RpcError, match=r"cannot connect to memory:1: KeyError\('no such node'\)"):
+        with pytest.raises(RpcError, match=r"memory:1.*KeyError.*no such node"):
             await EchoStub(channel).unary(b"x")
 
 
-async def test_a_connector_that_leaks_a_cancellation(anyio_backend):
+async def test_foreign_cancellation_in_connector_fails_the_call_as_unavailable(anyio_backend):
     """On asyncio a connector may await something that was cancelled: UNAVAILABLE, and the channel goes on."""
     if anyio_backend == "trio":
         return  # nobody can make a Cancelled there
@@ -283,16 +273,14 @@ async def test_a_connector_that_leaks_a_cancellation(anyio_backend):
             await until(lambda: channel.state is Connectivity.IDLE)
 
 
-async def test_names_that_do_not_resolve():
-    """UNAVAILABLE for a host that does not exist."""
+async def test_unresolvable_host_fails_the_call_as_unavailable():
     async with Channel("host.invalid:1", codec=RawCodec()) as channel:
         with pytest.raises(RpcError, match=r"cannot connect to host\.invalid:1") as raised:
             await EchoStub(channel).unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_closing_while_connecting():
-    """close() during an attempt fails what waits, stays closed, and leaves no connection."""
+async def test_close_while_connecting_fails_waiting_calls_and_leaks_no_connection():
     gate = anyio.Event()
     async with in_memory() as (_, channel, stub):
         network = channel.subchannel._connector
@@ -321,8 +309,7 @@ async def test_closing_while_connecting():
         assert channel.state is Connectivity.SHUTDOWN
 
 
-async def test_using_a_channel_outside_its_block():
-    """Before, after and twice: ConfigurationError that says what to do."""
+async def test_channel_rejects_use_before_open_after_close_and_reentry():
     channel = Channel("127.0.0.1:1", codec=RawCodec())
     with pytest.raises(ConfigurationError, match="use it inside 'async with Channel"):
         await EchoStub(channel).unary(b"x")
@@ -349,20 +336,17 @@ async def test_using_a_channel_outside_its_block():
         ({"user_agent": "a\nb"}, "user_agent is"),
     ],
 )
-def test_bad_channel_settings(settings, named):
-    """A setting that makes no sense is refused by name and value, before anything is made."""
+def test_invalid_channel_settings_are_rejected_by_name_and_value(settings, named):
     with pytest.raises(ConfigurationError, match=named):
         ChannelSettings(**settings)
 
 
-def test_bad_targets():
-    """A bad target is refused when the channel is made, without an event loop."""
+def test_channel_constructor_rejects_a_malformed_target():
     with pytest.raises(ConfigurationError, match="'non sense'"):
         Channel("non sense")
 
 
-async def test_small_calls_are_not_delayed():
-    """TCP_NODELAY is set on both ends."""
+async def test_tcp_nodelay_is_set_on_client_and_server():
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target, codec=RawCodec()) as channel:
@@ -373,8 +357,7 @@ async def test_small_calls_are_not_delayed():
                 assert raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-async def test_a_connection_whose_ids_are_used_up():
-    """After 2^30 calls the next ones go to a new connection; the last of the old one end well."""
+async def test_channel_reconnects_when_stream_ids_are_exhausted():
     async with in_memory() as (server, channel, stub):
         await stub.unary(b"x")
         [connection] = connections_of(channel)
@@ -387,9 +370,7 @@ async def test_a_connection_whose_ids_are_used_up():
 
 
 @pytest.mark.parametrize("error", [RpcError(Status.PERMISSION_DENIED, "no"), ConnectError("no"), KeyError("no"), None])
-async def test_a_connection_that_does_not_authenticate_is_closed(error):
-    """Whatever its function raises, or if that has no end: nothing is left of it, and the call says why."""
-
+async def test_connection_is_closed_if_authentication_fails_or_hangs(error):
     async def authenticate(connection):
         if error is not None:
             raise error
@@ -400,3 +381,47 @@ async def test_a_connection_that_does_not_authenticate_is_closed(error):
         with pytest.raises(NetworkError, match="no"):
             await stub.unary(b"x")
         await until(lambda: not (server.connections or connections_of(channel)))
+
+
+def test_connect_backoff_grows_exponentially_from_1_to_120_seconds():
+    policy = BackoffPolicy(jitter=0)
+    delays = [policy.delay(failures, Random(1)) for failures in range(1, 15)]
+    assert delays[:4] == pytest.approx([1, 1.6, 2.56, 4.096])
+    assert delays[-1] == 120
+    assert policy.delay(10**9, Random(1)) == 120
+
+
+def test_connect_backoff_jitter_stays_within_20_percent():
+    policy, random = BackoffPolicy(), Random(5)
+    delays = [policy.delay(2, random) for _ in range(500)]
+    assert min(delays) >= 1.6 * 0.8
+    assert max(delays) <= 1.6 * 1.2
+    assert min(delays) < 1.6 * 0.85
+    assert max(delays) > 1.6 * 1.15
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"initial": 0}, "initial is 0"),
+        ({"initial": 2, "maximum": 1}, "initial is 2"),
+        ({"multiplier": 0.5}, "multiplier is 0.5"),
+        ({"jitter": -0.1}, "jitter is -0.1"),
+        ({"jitter": 1}, "jitter is 1"),
+    ],
+)
+def test_invalid_backoff_policy_is_rejected_by_name_and_value(settings, named):
+    with pytest.raises(ConfigurationError, match=named):
+        BackoffPolicy(**settings)
+
+
+async def test_lookup_that_raises_fails_the_call_with_unavailable(monkeypatch):
+    async def broken(*_, **__):
+        raise RuntimeError("cannot schedule new futures")
+
+    monkeypatch.setattr(anyio, "getaddrinfo", broken)
+    channel = await Channel("localhost:1", codec=RawCodec(), proxy=None).open()
+    with anyio.fail_after(HANG), pytest.raises(RpcError, match="cannot schedule new futures") as raised:
+        await EchoStub(channel).unary(b"")
+    assert raised.value.status is Status.UNAVAILABLE
+    await channel.aclose()

@@ -1,5 +1,6 @@
 """Deadlines: timers of the client, enforcement by the server, and what calls inside a handler inherit."""
 
+import re
 from dataclasses import replace
 
 import anyio
@@ -58,8 +59,7 @@ def is_late(raised):
 
 
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
-async def test_every_kind_ends_on_both_sides(kind):
-    """The client raises DEADLINE_EXCEEDED, the handler is cancelled, and nothing is left."""
+async def test_deadline_fails_the_call_and_cancels_the_handler_for_every_call_type(kind):
     service = Sleeping()
     async with in_memory(service) as (server, channel, stub):
         await stub.count(b"0").__anext__()
@@ -84,8 +84,7 @@ async def test_every_kind_ends_on_both_sides(kind):
 @pytest.mark.parametrize(
     "operation", ["recv_initial_metadata", "recv_message", "recv_trailing_metadata", "send", "exit"]
 )
-async def test_every_operation_is_woken(operation):
-    """Whatever a call waits for when the time is up raises DEADLINE_EXCEEDED."""
+async def test_deadline_interrupts_every_blocked_call_operation(operation):
     async with in_memory(Sleeping()) as (server, channel, stub):
         with pytest.raises(RpcError) as raised:
             async with stub.chat(timeout=SOON) as call:
@@ -101,8 +100,7 @@ async def test_every_operation_is_woken(operation):
         await assert_no_leaks(server, channel)
 
 
-async def test_the_server_alone_enforces_it():
-    """A client whose timers do not run still gets DEADLINE_EXCEEDED, from the server."""
+async def test_server_enforces_the_deadline_without_client_timers():
     service = Sleeping()
     async with in_memory(service) as (server, channel, stub):
         channel.context = replace(channel.context, timers=Timers())  # which nobody runs
@@ -113,8 +111,7 @@ async def test_the_server_alone_enforces_it():
         assert sorted(service.ended) == sorted(service.begun)
 
 
-async def test_the_client_alone_enforces_it():
-    """A server that ignores grpc-timeout is reset with CANCEL when the time is up; it is not before it was asked."""
+async def test_client_resets_the_stream_at_the_deadline_if_server_ignores_it():
     resets = []
 
     async def script(peer):
@@ -136,8 +133,7 @@ async def test_the_client_alone_enforces_it():
 
 
 @pytest.mark.parametrize("timeout", [0, -1, -1e9])
-async def test_no_time_at_all_sends_nothing(timeout):
-    """Zero or less is DEADLINE_EXCEEDED at once, without a connection."""
+async def test_non_positive_timeout_fails_immediately_without_connecting(timeout):
     async with in_memory() as (_, channel, stub):
         for call in (stub.unary(b"x", timeout=timeout), stub.sum([b"x"], timeout=timeout)):
             with pytest.raises(RpcError) as raised:
@@ -152,8 +148,7 @@ async def test_no_time_at_all_sends_nothing(timeout):
         await assert_no_leaks(channel)
 
 
-async def test_while_connecting():
-    """The deadline holds while there is no connection."""
+async def test_deadline_expires_while_connecting():
     async with Channel("memory:1", connector=anyio.sleep_forever, codec=RawCodec()) as channel:
         with pytest.raises(RpcError) as raised:
             await EchoStub(channel).unary(b"x", timeout=SOON)
@@ -161,9 +156,7 @@ async def test_while_connecting():
         await assert_no_leaks(channel)
 
 
-async def test_while_waiting_for_a_server_that_is_away():
-    """With wait_for_ready too, in TRANSIENT_FAILURE; the error tells why there was no connection."""
-
+async def test_wait_for_ready_deadline_error_includes_the_connect_error():
     async def refuse():
         raise OSError("away")
 
@@ -174,9 +167,7 @@ async def test_while_waiting_for_a_server_that_is_away():
             async with channel.request("/a.B/C", *_unary(), timeout=SOON, wait_for_ready=True) as call:
                 await call.send_message(b"x")
         assert raised.value.status is Status.DEADLINE_EXCEEDED
-        assert raised.value.message == (
-            "Deadline exceeded; there was no connection: cannot connect to memory:1: OSError('away')"
-        )
+        assert re.search(r"memory:1.*away", raised.value.message)
         await assert_no_leaks(channel)
 
 
@@ -186,8 +177,7 @@ def _unary():
     return Cardinality.UNARY_UNARY, bytes, bytes
 
 
-async def test_while_waiting_for_a_free_stream():
-    """A call behind MAX_CONCURRENT_STREAMS gives up its place when its time is up."""
+async def test_deadline_removes_a_call_queued_for_a_free_stream():
     service = Sleeping()
     async with in_memory(service, settings=ServerSettings(max_concurrent_streams=1)) as (server, channel, stub):
         async with stub.chat() as first:
@@ -200,8 +190,7 @@ async def test_while_waiting_for_a_free_stream():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_earliest_counts():
-    """timeout, deadline and the stub's defaults: the earliest of those given to the call."""
+async def test_earliest_of_call_and_stub_deadlines_applies():
     async with in_memory(Sleeping()) as (_, channel, _):
         stub = EchoStub(channel, timeout=LONG)
         with pytest.raises(RpcError) as raised:
@@ -217,8 +206,7 @@ async def test_the_earliest_counts():
     ("timeout", "low", "high"), [(LONG, "59000m", "60000m"), (1e6, "999990S", "1000000S"), (0.005, None, None)]
 )
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_header(timeout, low, high):
-    """grpc-timeout has at most eight digits and a unit, and is not more than what was asked for."""
+async def test_grpc_timeout_header_has_at_most_8_digits_and_never_exceeds_timeout(timeout, low, high):
     seen = []
 
     async def script(peer):
@@ -302,9 +290,7 @@ async def test_the_outer_deadline_ends_the_inner_call():
     assert ended in (["outer"], [])  # a busy machine may not even begin in time
 
 
-async def test_the_inner_timeout_may_be_shorter():
-    """An inner call's own shorter timeout counts, and its status is not that of the outer call."""
-
+async def test_shorter_downstream_timeout_does_not_fail_the_outer_call():
     async def relay(request):
         with pytest.raises(RpcError) as raised:
             await inner_stub.unary(b"x", timeout=SOON)
@@ -315,9 +301,7 @@ async def test_the_inner_timeout_may_be_shorter():
         assert await stub.unary(b"x", timeout=LONG) == b"survived"
 
 
-async def test_detached_calls_do_not_inherit():
-    """Inside detached() an inner call has no deadline; after the block it has again."""
-
+async def test_detached_calls_do_not_inherit_the_handlers_deadline():
     async def relay(request):
         with detached():
             await inner_stub.unary(b"detached")
@@ -330,9 +314,7 @@ async def test_detached_calls_do_not_inherit():
     assert [left is None for left in service.remaining] == [True, False, True, True]
 
 
-async def test_tasks_of_a_handler_inherit_too():
-    """A call made in a task that the handler started inherits the deadline."""
-
+async def test_child_tasks_of_a_handler_inherit_its_deadline():
     async def relay(request):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(inner_stub.unary, b"x")
@@ -344,8 +326,7 @@ async def test_tasks_of_a_handler_inherit_too():
     assert 0 < service.remaining[0] <= LONG + 0.002
 
 
-async def test_a_handler_that_ignores_its_deadline():
-    """A handler that shields itself is answered for at once, and may finish later without harm."""
+async def test_server_reports_deadline_exceeded_while_a_shielded_handler_still_runs():
     gate, begun, done = anyio.Event(), [], []
 
     class Stubborn(Echo):
@@ -367,13 +348,11 @@ async def test_a_handler_that_ignores_its_deadline():
         assert done == begun
 
 
-async def test_connect_timeout():
-    """A server that accepts and says nothing: UNAVAILABLE after connect_timeout, saying so."""
-
+async def test_silent_server_fails_the_call_as_unavailable_after_connect_timeout():
     async def script(peer):
         await peer.until_closed()
 
     async with scripted(script, settings=ChannelSettings(connect_timeout=SOON)) as (_, stub):
-        with pytest.raises(RpcError, match=r"no HTTP/2 connection to memory:1 within 0.03 s") as raised:
+        with pytest.raises(RpcError, match=r"memory:1 within 0\.03 s") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE

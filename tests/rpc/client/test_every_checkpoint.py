@@ -1,4 +1,4 @@
-"""Each public coroutine of the client is cancelled at every checkpoint that it has, and everything works on."""
+"""The client stays usable when a public coroutine is cancelled at any checkpoint."""
 
 import anyio
 import pytest
@@ -54,9 +54,7 @@ async def finish(call, sent=0):
     assert await call.recv_message() is None
 
 
-async def test_send_request(every):
-    """A call whose send_request was cancelled goes on."""
-
+async def test_call_stays_usable_after_cancelled_send_request(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await knife(call.send_request)
@@ -65,9 +63,7 @@ async def test_send_request(every):
     await every(scenario, least=0)
 
 
-async def test_send_message(every):
-    """A message that was cancelled is sent once or not at all, never torn, and the call goes on."""
-
+async def test_cancelled_send_message_sends_once_or_not_at_all(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await knife(call.send_message, b"first")
@@ -77,9 +73,7 @@ async def test_send_message(every):
 
 
 @pytest.mark.slow
-async def test_send_message_that_waits_for_room(every):
-    """A message larger than all windows, cancelled while it waits for room, still arrives whole."""
-
+async def test_send_cancelled_under_backpressure_never_truncates_the_message(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await knife(call.send_message, b"x" * 1_000_000)
@@ -94,9 +88,7 @@ async def test_send_message_that_waits_for_room(every):
     await every(scenario)
 
 
-async def test_end(every):
-    """end() has no checkpoint of its own; under a cancelled scope it ends the request all the same."""
-
+async def test_end_half_closes_the_request_even_in_a_cancelled_scope(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"x")
@@ -107,9 +99,7 @@ async def test_end(every):
     await every(scenario, least=0)
 
 
-async def test_recv_initial_metadata(every):
-    """Cancelled or not, the metadata is there for the next to ask."""
-
+async def test_cancelled_recv_initial_metadata_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await knife(call.recv_initial_metadata)
@@ -120,9 +110,7 @@ async def test_recv_initial_metadata(every):
     await every(scenario)
 
 
-async def test_recv_message(every):
-    """No message is lost by a cancelled recv_message."""
-
+async def test_cancelled_client_recv_message_loses_no_message(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"1")
@@ -136,9 +124,7 @@ async def test_recv_message(every):
     await every(scenario)
 
 
-async def test_recv_the_end(every):
-    """The end can be waited for again."""
-
+async def test_cancelled_wait_for_end_of_response_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_request(end=True)
@@ -148,9 +134,7 @@ async def test_recv_the_end(every):
     await every(scenario)
 
 
-async def test_recv_trailing_metadata(every):
-    """The trailers can be waited for again."""
-
+async def test_cancelled_recv_trailing_metadata_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"x")
@@ -162,9 +146,7 @@ async def test_recv_trailing_metadata(every):
     await every(scenario)
 
 
-async def test_a_retried_receive_with_a_sender(every):
-    """A call with a sender of its own goes on when its receiving is disturbed."""
-
+async def test_cancelled_receive_loses_no_message_with_a_background_sender(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             call.start_sender([b"1", b"2", b"3"])
@@ -175,9 +157,7 @@ async def test_a_retried_receive_with_a_sender(every):
     await every(scenario)
 
 
-async def test_leaving_the_block(every):
-    """__aexit__, cancelled while it waits for the status, lets go of the call."""
-
+async def test_call_is_released_if_cancelled_while_exiting_its_block(every):
     async def scenario(knife, stub):
         arm = anyio.Event()
 
@@ -194,9 +174,7 @@ async def test_leaving_the_block(every):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["unary", "sum", "count", "chat"])
-async def test_whole_calls(every, kind):
-    """A call of a stub, cancelled anywhere, leaves a channel that works."""
-
+async def test_channel_stays_usable_after_a_call_is_cancelled_at_any_checkpoint(every, kind):
     async def requests():
         yield b"1"
         yield b"2"
@@ -224,9 +202,7 @@ async def test_whole_calls(every, kind):
     await every(scenario, least=3)
 
 
-async def test_iterating_without_a_block(every):
-    """One step of a response stream, cancelled, can be repeated without loss."""
-
+async def test_cancelled_response_stream_step_loses_no_message(every):
     async def scenario(knife, stub):
         replies = stub.count(b"3")
         first = await knife(replies.__anext__)
@@ -236,9 +212,7 @@ async def test_iterating_without_a_block(every):
     await every(scenario)
 
 
-async def test_others_that_wait_for_the_same_connection(every):
-    """The first caller of a channel is cancelled while it connects; those behind it are served."""
-
+async def test_cancelling_the_connecting_caller_does_not_fail_other_callers(every):
     async def scenario(knife, stub):
         async with anyio.create_task_group() as tasks:
             replies = []
@@ -256,9 +230,7 @@ async def test_others_that_wait_for_the_same_connection(every):
     await every(scenario)
 
 
-async def test_leaving_the_channel():
-    """__aexit__ of a channel with open calls: cancelled anywhere, no task or connection outlives it."""
-
+async def test_cancelled_channel_exit_leaks_no_connection():
     async def one(knife):
         arm = anyio.Event()
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:

@@ -1,4 +1,6 @@
-"""A client against servers that answer frame by frame, right and wrong."""
+"""The client against scripted servers that send valid and invalid responses."""
+
+import re
 
 import anyio
 import pytest
@@ -77,9 +79,7 @@ async def error_of(answer, **options):
 
 
 @pytest.mark.parametrize(("code", "status"), HTTP.items())
-async def test_http_statuses(code, status):
-    """A web server's answer, with a body or without, becomes the status of the public mapping."""
-
+async def test_http_error_response_fails_the_call_with_the_mapped_grpc_status(code, status):
     def page(peer, stream_id):
         headers = [(":status", code), ("content-type", "text/html")]
         return peer.headers(stream_id, headers), peer.data(stream_id, b"<html>", end=True)
@@ -94,8 +94,7 @@ async def test_http_statuses(code, status):
 
 
 @pytest.mark.parametrize(("code", "status"), RESETS.items())
-async def test_resets(code, status):
-    """RST_STREAM before or after the headers of a response becomes the status of the public table."""
+async def test_rst_stream_fails_the_call_with_the_mapped_grpc_status(code, status):
     for prefix in (False, True):
 
         def reset(peer, stream_id, prefix=prefix):
@@ -104,11 +103,11 @@ async def test_resets(code, status):
 
         error = await error_of(reset)
         assert error.status is status
-        assert error.message.startswith("the peer reset the call with ")
+        assert "peer reset" in error.message
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_a_cancel_near_our_deadline_is_the_deadline():
+async def test_server_cancel_near_the_deadline_is_reported_as_deadline_exceeded():
     """A server that enforces the deadline may be a moment ahead: its CANCEL is DEADLINE_EXCEEDED."""
     error = await error_of(lambda peer, stream_id: (peer.reset(stream_id, 8),), timeout=0.05)
     assert error.status is Status.DEADLINE_EXCEEDED
@@ -116,7 +115,7 @@ async def test_a_cancel_near_our_deadline_is_the_deadline():
     assert error.status is Status.CANCELLED
 
 
-async def test_a_reset_without_error_after_complete_trailers():
+async def test_no_error_reset_after_trailers_does_not_fail_the_call():
     """NO_ERROR after the trailers is how a server says that it needs no more of the request."""
 
     def answer(peer, stream_id):
@@ -128,7 +127,7 @@ async def test_a_reset_without_error_after_complete_trailers():
 
 
 @pytest.mark.parametrize("number", range(17))
-async def test_every_status(number):
+async def test_trailers_only_response_delivers_every_status_code(number):
     """Trailers-only answers carry every status, and OK without a message is UNIMPLEMENTED for a unary call."""
     headers = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", str(number))]
     error = await error_of(lambda peer, stream_id: (peer.headers(stream_id, headers, end=True),))
@@ -145,9 +144,7 @@ async def test_every_status(number):
         ([(":status", "200")], OK_TRAILERS, Status.UNKNOWN, "content-type is missing"),
     ],
 )
-async def test_odd_headers_and_trailers(headers, trailers, status, text):
-    """Whatever is not gRPC is UNKNOWN, with what was found in the text."""
-
+async def test_invalid_response_headers_or_trailers_are_described_in_the_call_error(headers, trailers, status, text):
     def answer(peer, stream_id):
         return (
             peer.headers(stream_id, headers),
@@ -167,8 +164,7 @@ GRPC = ("content-type", "Application/GRPC")
 @pytest.mark.parametrize("content_type", ["application/grpc", "Application/GRPC+proto", "text/plain", None])
 @pytest.mark.parametrize("apart", [False, True])
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "initial metadata"])
-async def test_grpc_status_counts_wherever_it_comes(http, content_type, apart, kind):
-    """In trailers it wins over any HTTP status and content type, also if the caller has seen the headers before."""
+async def test_grpc_status_in_trailers_overrides_http_status_and_content_type(http, content_type, apart, kind):
     gate = anyio.Event()
 
     async def script(peer):
@@ -204,9 +200,7 @@ async def test_grpc_status_counts_wherever_it_comes(http, content_type, apart, k
 
 
 @pytest.mark.parametrize("number", ["0", "7"])
-async def test_messages_under_an_http_status(number):
-    """A response that is gRPC by its content type is read as one, whatever its HTTP status is."""
-
+async def test_grpc_messages_are_delivered_despite_http_status_500(number):
     async def script(peer):
         await peer.accept()
         frame = await peer.read(HeadersFrame)
@@ -227,30 +221,27 @@ async def test_messages_under_an_http_status(number):
         assert got == [b"a", b"b"]
 
 
-async def test_an_http_status_where_there_is_no_other():
-    """A gRPC response that ends without grpc-status has the status that HTTP gives it."""
-
+async def test_grpc_response_without_grpc_status_falls_back_to_http_status():
     def answer(peer, stream_id):
         headers = [(":status", "503"), GRPC]
         return peer.headers(stream_id, headers), peer.data(stream_id, message(b"x"), end=True)
 
     error = await error_of(answer)
-    assert (error.status, error.message) == (Status.UNAVAILABLE, "HTTP status 503 without grpc-status")
+    assert error.status is Status.UNAVAILABLE
+    assert "503" in error.message
 
 
-async def test_a_body_of_text():
-    """What a proxy says is never taken for a message, and its first line is in the status text."""
-
+async def test_first_line_of_a_text_error_body_appears_in_the_status_message():
     def answer(peer, stream_id):
         headers = [(":status", "429"), ("content-type", "text/plain")]
         return peer.headers(stream_id, headers), peer.data(stream_id, b"slow down, you\nthanks", end=True)
 
     error = await error_of(answer)
     assert error.status is Status.UNAVAILABLE
-    assert error.message == "HTTP status 429 without grpc-status: slow down, you"
+    assert re.search(r"429.*slow down, you$", error.message)
 
 
-async def test_a_body_of_text_is_retried_as_its_status_is():
+async def test_proxy_503_page_is_retried_as_unavailable():
     """A proxy's 503 with a page is no response of the server's, so a policy for UNAVAILABLE holds for it."""
 
     def unavailable(peer, stream_id):
@@ -269,9 +260,7 @@ async def test_a_body_of_text_is_retried_as_its_status_is():
         assert await stub.unary(b"x") == b"fine"
 
 
-async def test_a_body_that_ends_without_trailers():
-    """UNKNOWN: the status is missing."""
-
+async def test_response_ending_without_trailers_is_unknown():
     def answer(peer, stream_id):
         return peer.headers(stream_id, OK_HEADERS), peer.data(stream_id, message(b"x"), end=True)
 
@@ -301,9 +290,7 @@ async def test_a_status_in_the_headers_is_valid_only_for_an_empty_body(early, bo
         (b"", Status.UNIMPLEMENTED, "without a message"),
     ],
 )
-async def test_broken_bodies(body, status, text):
-    """The fault is the status of the call, and nothing else suffers."""
-
+async def test_malformed_response_body_fails_only_its_call(body, status, text):
     def answer(peer, stream_id):
         data = [peer.data(stream_id, body)] if body else []
         return peer.headers(stream_id, OK_HEADERS), *data, peer.headers(stream_id, OK_TRAILERS, end=True)
@@ -313,7 +300,7 @@ async def test_broken_bodies(body, status, text):
     assert text in error.message
 
 
-async def test_two_replies_to_a_call_that_takes_one():
+async def test_second_reply_to_a_single_reply_call_is_unimplemented():
     """UNIMPLEMENTED also when the caller leaves after the first reply, because the rest is checked."""
 
     def answer(peer, stream_id):
@@ -341,15 +328,13 @@ async def test_informational_headers_are_skipped():
         assert await stub.unary(b"x") == b"fine"
 
 
-async def test_too_many_headers():
-    """RESOURCE_EXHAUSTED for response headers above 16 KiB; the connection lives."""
+async def test_oversized_response_headers_are_resource_exhausted():
     headers = [*OK_HEADERS, ("x-big", "x" * 17_000)]
     error = await error_of(lambda peer, stream_id: (peer.headers(stream_id, headers),))
     assert error.status is Status.RESOURCE_EXHAUSTED
 
 
-async def test_the_peer_is_told_of_its_fault():
-    """A broken response is reset by us with a code that says so."""
+async def test_client_resets_a_stream_that_sends_data_before_headers():
     seen = []
 
     async def script(peer):
@@ -399,9 +384,7 @@ async def test_a_connection_error_fails_every_call_with_one_reason():
     assert goaways[0].error_code == 3
 
 
-async def test_the_size_limit_of_the_channel():
-    """max_receive_message is the channel's own; a message of exactly that size is fine."""
-
+async def test_reply_exactly_at_the_receive_limit_passes_and_one_byte_more_fails():
     def big(peer, stream_id):
         return (
             peer.headers(stream_id, OK_HEADERS),

@@ -40,8 +40,7 @@ async def answer(peer, served, number=100):
         )
 
 
-async def test_a_new_connection_while_the_old_one_finishes():
-    """After a GOAWAY the next call goes to a new connection, and a call at or below last-id ends on the old one."""
+async def test_after_goaway_new_calls_reconnect_while_accepted_calls_finish():
     old, finish = [], anyio.Event()
 
     async def first(peer, served):
@@ -70,9 +69,7 @@ async def test_a_new_connection_while_the_old_one_finishes():
         await assert_no_leaks(channel)
 
 
-async def test_streams_above_the_last_id_are_tried_again():
-    """A call that the server did not see is sent again on a new connection, messages and all, without the user."""
-
+async def test_calls_above_goaway_last_stream_id_are_retried_transparently():
     async def first(peer, served):
         await peer.request()
         await peer.send(peer.goaway(0))
@@ -102,9 +99,7 @@ async def test_a_refused_stream_is_tried_again():
         await assert_no_leaks(channel)
 
 
-async def test_an_empty_request_is_tried_again():
-    """A request without messages is ended on the new stream too."""
-
+async def test_refused_request_without_messages_is_retried_transparently():
     async def first(peer, served):
         stream_id, _, _ = await peer.request()
         await peer.send(peer.reset(stream_id, REFUSED))
@@ -119,9 +114,7 @@ async def test_an_empty_request_is_tried_again():
         await assert_no_leaks(channel)
 
 
-async def test_only_once():
-    """A second refusal is UNAVAILABLE."""
-
+async def test_second_refused_stream_fails_the_call_as_unavailable():
     async def first(peer, served):
         for _ in range(2):
             stream_id, _, _ = await peer.request()
@@ -138,9 +131,7 @@ async def test_only_once():
         await assert_no_leaks(channel)
 
 
-async def test_not_after_headers():
-    """A call whose response has begun is committed."""
-
+async def test_no_transparent_retry_after_response_headers():
     async def first(peer, served):
         stream_id, _, _ = await peer.request()
         await peer.send(peer.headers(stream_id, OK_HEADERS), peer.reset(stream_id, REFUSED))
@@ -154,9 +145,7 @@ async def test_not_after_headers():
         assert served == []
 
 
-async def test_not_when_too_much_was_sent():
-    """Beyond 256 KiB the messages are not kept, so the call fails as it fails."""
-
+async def test_no_transparent_retry_after_the_replay_buffer_overflows():
     async def first(peer, served):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=2**20), peer.window(0, 2**20))
         stream_id, _, _ = await peer.request()
@@ -171,7 +160,7 @@ async def test_not_when_too_much_was_sent():
         await assert_no_leaks(channel)
 
 
-async def test_not_for_other_resets():
+async def test_no_transparent_retry_after_an_internal_error_reset():
     """INTERNAL_ERROR may have been seen by the application: it is not tried again."""
 
     async def first(peer, served):
@@ -188,9 +177,7 @@ async def test_not_for_other_resets():
 
 
 @pytest.mark.parametrize("how", ["refused", "goaway"])
-async def test_full_duplex(how):
-    """A call with one task that sends and one that receives is tried again for both, and loses or repeats nothing."""
-
+async def test_transparent_retry_of_a_bidi_call_loses_and_repeats_no_message(how):
     async def first(peer, served):
         frame = await peer.read()
         await peer.read()
@@ -216,8 +203,7 @@ async def test_full_duplex(how):
         await assert_no_leaks(channel)
 
 
-async def test_both_tasks_notice_at_once():
-    """The sender waits for room and the receiver for a reply when the stream is refused: one retry serves both."""
+async def test_one_transparent_retry_resumes_both_blocked_sender_and_receiver():
     settings = {"INITIAL_WINDOW_SIZE": 10}
     served = []
 
@@ -250,9 +236,7 @@ async def test_both_tasks_notice_at_once():
         await assert_no_leaks(channel)
 
 
-async def test_several_calls_of_one_goaway():
-    """Of twenty calls those at or below last-id end where they are, the others on the new connection: none fails."""
-
+async def test_goaway_retries_only_the_calls_above_its_last_stream_id():
     async def first(peer, served):
         for _ in range(20):
             await peer.request()
@@ -275,8 +259,7 @@ async def test_several_calls_of_one_goaway():
         await assert_no_leaks(channel)
 
 
-async def test_the_two_steps_of_a_drain():
-    """GOAWAY(2³¹−1) fails no call; streams opened before the second GOAWAY are finished."""
+async def test_two_phase_goaway_fails_no_call():
     ready = anyio.Event()
 
     async def first(peer, served):
@@ -293,9 +276,7 @@ async def test_the_two_steps_of_a_drain():
         await until(lambda: len(connections_of(channel)) == 1)
 
 
-async def test_a_retry_that_cannot_connect():
-    """A call that must be sent again while no connection can be made is UNAVAILABLE, with that reason."""
-
+async def test_transparent_retry_that_cannot_connect_fails_with_the_connect_error():
     async def first(peer, served):
         await peer.request()
         await peer.send(peer.goaway(0))
@@ -316,9 +297,7 @@ async def test_a_retry_that_cannot_connect():
         await assert_no_leaks(channel)
 
 
-async def test_an_unclean_goaway_names_its_reason():
-    """A call that is lost after GOAWAY(ENHANCE_YOUR_CALM) says what the server said."""
-
+async def test_call_lost_after_error_goaway_reports_the_debug_data():
     async def first(peer, served):
         stream_id, _, _ = await peer.request()
         await peer.send(peer.goaway(stream_id, 11, b"too_many_pings"))
@@ -339,8 +318,7 @@ async def farewell(peer):
     await peer.send(peer.settings(), peer.goaway(0))
 
 
-async def test_a_server_that_goes_while_it_accepts():
-    """A GOAWAY before the first call is no failed attempt: the next one is made at once, and no call is refused."""
+async def test_graceful_goaway_before_first_call_reconnects_without_backoff():
     made = []
 
     async def script(peer):
@@ -358,8 +336,7 @@ async def test_a_server_that_goes_while_it_accepts():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_a_server_that_always_goes():
-    """GOAWAY without end is a failure, with the usual backoff: the call is refused."""
+async def test_repeated_goaway_before_first_call_becomes_transient_failure():
     made = []
 
     async def script(peer):

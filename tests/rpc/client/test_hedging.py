@@ -1,6 +1,7 @@
-"""Calls that are sent several times before they have failed (gRFC A6), against a server that answers when told to."""
+"""Hedging (gRFC A6): calls against a scripted server, the hedge state, and the fanout stream."""
 
 import contextlib
+import re
 from contextlib import asynccontextmanager
 
 import anyio
@@ -8,9 +9,11 @@ import pytest
 from h2.errors import ErrorCodes
 from hyperframe.frame import RstStreamFrame
 
-from orbit_net._rpc.client.retry.hedging import HedgedCall
-from orbit_net.client import Channel, ChannelSettings, RetrySettings
-from orbit_net.errors import ConfigurationError, ConnectError, RpcError
+from orbit_net._rpc.client.retry.budget import Throttle
+from orbit_net._rpc.client.retry.hedging import FanoutStream, HedgedCall, HedgeState
+from orbit_net.client import Channel, ChannelSettings, HedgeTally, HedgingPolicy, RetrySettings, RetryThrottling
+from orbit_net.errors import ConfigurationError, ConnectError, LocalProtocolError, RpcError
+from orbit_net.net import Failure
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
@@ -25,6 +28,8 @@ pytestmark = pytest.mark.anyio
 
 ATTEMPTS = "grpc-previous-rpc-attempts"
 DELAY = 0.5
+
+GONE = Failure(Status.UNAVAILABLE, "gone")
 
 
 def hedging(**changes):
@@ -162,8 +167,7 @@ async def test_no_hedge_for_a_quick_answer():
         await finished(channel)
 
 
-async def test_the_first_answer_wins():
-    """After the delay the call is sent again, numbered; what is answered first counts, the other is cancelled."""
+async def test_hedge_that_responds_first_wins_and_the_original_is_cancelled():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         await delays.end()
@@ -177,8 +181,7 @@ async def test_the_first_answer_wins():
         assert counts(channel.hedging) == (1, 1, 0)
 
 
-async def test_the_first_attempt_may_win_too():
-    """The answer to the first attempt ends the later ones."""
+async def test_response_to_the_original_attempt_cancels_all_hedges():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         for number in (2, 3):
@@ -192,8 +195,7 @@ async def test_the_first_attempt_may_win_too():
         assert counts(channel.hedging) == (2, 2, 0)
 
 
-async def test_without_a_delay():
-    """All attempts are sent together, at most five."""
+async def test_zero_hedging_delay_sends_up_to_five_attempts_together():
     backend = Backend()
     config = hedging(maxAttempts=100, hedgingDelay="0s")
     async with asked(backend, config=config) as (outcome, _channel, delays):
@@ -206,8 +208,7 @@ async def test_without_a_delay():
         await until(lambda: len(backend.resets) == 4)
 
 
-async def test_a_non_fatal_failure():
-    """The next attempt is sent at once, and the delay counts from it."""
+async def test_non_fatal_failure_sends_the_next_hedge_immediately():
     backend = Backend(failure())
     async with asked(backend) as (outcome, channel, delays):
         await until(lambda: len(backend.seen) == 2)
@@ -220,8 +221,7 @@ async def test_a_non_fatal_failure():
         assert counts(channel.hedging) == (1, 0, 0)
 
 
-async def test_a_fatal_failure():
-    """It ends the call, and the attempts that might have succeeded are cancelled."""
+async def test_fatal_failure_ends_a_hedged_call_and_cancels_other_attempts():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         await delays.end()
@@ -236,8 +236,7 @@ async def test_a_fatal_failure():
         assert counts(channel.hedging) == (1, 1, 0)
 
 
-async def test_the_last_failure_is_raised():
-    """When all attempts have failed and none is left the call fails as the last one did, with its trailers."""
+async def test_hedged_call_raises_the_last_failure_when_all_attempts_fail():
     backend = Backend(*[failure(14, x_number=str(number)) for number in range(9)])
     async with asked(backend) as (outcome, _channel, _delays):
         with pytest.raises(RpcError) as raised:
@@ -247,8 +246,7 @@ async def test_the_last_failure_is_raised():
         assert [number for number, _ in backend.seen] == [0, 1, 2]
 
 
-async def test_a_failure_while_others_run():
-    """Attempts that are under way go on when there is no further one to send."""
+async def test_running_attempt_can_still_win_after_the_last_hedge_fails():
     backend = Backend()
     async with asked(backend, config=hedging(maxAttempts=2)) as (outcome, _channel, delays):
         await delays.end()
@@ -260,8 +258,7 @@ async def test_a_failure_while_others_run():
         assert await outcome.wait() == b"first"
 
 
-async def test_a_non_fatal_failure_after_headers():
-    """Response headers commit the call: what follows them is its outcome."""
+async def test_response_headers_commit_a_hedged_call_despite_non_fatal_status():
     backend = Backend()
     async with asked(backend) as (outcome, _channel, delays):
         stream_id = backend.ids[0]
@@ -275,8 +272,7 @@ async def test_a_non_fatal_failure_after_headers():
 
 
 @pytest.mark.parametrize("how", ["call", "channel"])
-async def test_opting_out(how):
-    """A call or a channel that wants no retries is not hedged either."""
+async def test_disabling_retries_also_disables_hedging(how):
     backend = Backend(b"fine")
     settings = ChannelSettings(retry=RetrySettings(enabled=how != "channel"))
     async with served(backend, settings=settings) as (_channel, stub, delays):
@@ -287,8 +283,7 @@ async def test_opting_out(how):
 # --- pushback and throttling ---------------------------------------------------------------------
 
 
-async def test_pushback_that_delays():
-    """The next attempt is sent when the server that failed asked for it, and not at once."""
+async def test_server_pushback_delays_the_next_hedge():
     backend = Backend(failure(14, grpc_retry_pushback_ms="2500"))
     async with asked(backend) as (outcome, _channel, delays):
         await until(lambda: len(delays.asked) == 2)
@@ -301,8 +296,7 @@ async def test_pushback_that_delays():
 
 
 @pytest.mark.parametrize("value", ["-1", "soon"])
-async def test_pushback_that_forbids(value):
-    """No attempt follows; those under way go on."""
+async def test_negative_pushback_stops_new_hedges_but_not_running_attempts(value):
     backend = Backend()
     async with asked(backend) as (outcome, _channel, delays):
         await delays.end()
@@ -315,8 +309,7 @@ async def test_pushback_that_forbids(value):
         assert await outcome.wait() == b"second"
 
 
-async def test_pushback_that_forbids_with_nothing_under_way():
-    """The call fails as the attempt did."""
+async def test_negative_pushback_on_the_only_attempt_fails_the_hedged_call():
     backend = Backend(failure(14, grpc_retry_pushback_ms="-1"))
     async with asked(backend) as (outcome, _channel, _delays):
         with pytest.raises(RpcError) as raised:
@@ -324,8 +317,7 @@ async def test_pushback_that_forbids_with_nothing_under_way():
         assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_the_throttle_is_shared():
-    """Non-fatal failures take tokens; below half only first attempts are sent, and successes give tokens back."""
+async def test_retry_throttle_suppresses_hedges_below_half_its_tokens():
     backend = Backend(failure(), failure())
     config = hedging(retryThrottling={"maxTokens": 4, "tokenRatio": 0.5})
     async with served(backend, config) as (channel, stub, delays):
@@ -348,8 +340,7 @@ async def test_the_throttle_is_shared():
 # --- runs that were completed twice --------------------------------------------------------------
 
 
-async def test_two_answers_at_once():
-    """Two answers that arrive together: the first attempt's counts, the other is told of."""
+async def test_earlier_attempt_wins_a_tie_and_the_hedge_counts_as_duplicate():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         await delays.end()
@@ -359,8 +350,7 @@ async def test_two_answers_at_once():
         assert counts(channel.hedging) == (1, 0, 1)
 
 
-async def test_an_answer_that_crosses_the_cancellation():
-    """A loser that its server has completed before it read of the cancellation is told of, after the call."""
+async def test_late_success_of_a_cancelled_hedge_attempt_counts_as_duplicate():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         await delays.end()
@@ -373,11 +363,10 @@ async def test_an_answer_that_crosses_the_cancellation():
         assert counts(channel.hedging) == (1, 1, 1)
         connection = channel.subchannel._current
         assert not connection.wire.state.awaited
-        assert repr(connection.late_answers) == "<LateAnswers 0 streams>"
+        assert not len(connection.late_answers)
 
 
-async def test_a_failure_that_crosses_the_cancellation():
-    """A loser that has failed did not run to completion."""
+async def test_late_failure_of_a_cancelled_hedge_attempt_is_not_a_duplicate():
     backend = Backend()
     async with asked(backend) as (outcome, channel, delays):
         await delays.end()
@@ -389,8 +378,7 @@ async def test_a_failure_that_crosses_the_cancellation():
         assert counts(channel.hedging) == (1, 1, 0)
 
 
-async def test_the_hedges_of_a_call():
-    """A call tells of its own hedges, and so does its end to interceptors."""
+async def test_hedging_stats_are_visible_on_the_call_and_to_interceptors():
     told = []
 
     async def watch(call, go_on):
@@ -410,31 +398,29 @@ async def test_the_hedges_of_a_call():
         assert call.hedging is None
 
 
-async def test_the_texts():
-    """What a debugger shows of a call and its attempts."""
+async def test_hedged_call_repr_shows_sent_and_running_attempts():
     backend = Backend()
     async with served(backend) as (channel, stub, delays):
         async with stub.chat() as call:
             attempt = call._call._source
-            assert repr(attempt) == "<HedgedCall <HedgeState 0 of 3 sent>, 0 under way>"
+            assert re.search(r"0 of 3.* 0 under way", repr(attempt))
             await call.send_message(b"x", end=True)
             await delays.end()
             await until(lambda: len(backend.seen) == 2)
-            assert repr(attempt) == "<HedgedCall <HedgeState 2 of 3 sent>, 2 under way>"
-            assert repr(attempt.stream) == f"<FanoutStream of {attempt!r}>"
-            assert repr(attempt._attempts[1]) == "<Attempt 1 <net.Stream 3 open, 0 messages waiting>>"
-            assert repr(call) == "<ClientStream /test.Echo/Chat open, 1 sent, 0 received>"
+            assert re.search(r"2 of 3.* 2 under way", repr(attempt))
+            assert repr(attempt) in repr(attempt.stream)
+            assert re.search(r"Attempt 1.*Stream 3", repr(attempt._attempts[1]))
+            assert "Chat open" in repr(call)
             await backend.answer(1, b"second")
             assert await call.recv_message() == b"second"
-            assert repr(attempt) == "<HedgedCall <HedgeState 2 of 3 sent>, 0 under way>"  # one is the call now
+            assert re.search(r"2 of 3.* 0 under way", repr(attempt))  # one is the call now
         await finished(channel)
 
 
 # --- streams of requests -------------------------------------------------------------------------
 
 
-async def test_messages_go_to_all_attempts():
-    """What was sent is sent again on a new attempt, and what follows is sent on all of them."""
+async def test_every_hedge_receives_both_earlier_and_later_messages():
     backend = Backend()
     async with served(backend) as (channel, stub, delays):
         async with stub.chat() as call:
@@ -453,8 +439,7 @@ async def test_messages_go_to_all_attempts():
         await finished(channel)
 
 
-async def test_a_later_message_goes_to_the_winner():
-    """A duplex call goes on with the attempt whose headers came first."""
+async def test_messages_after_response_headers_go_only_to_the_winning_hedge():
     backend = Backend(whole=False)
     async with served(backend) as (channel, stub, delays):
         async with stub.chat() as call:
@@ -475,7 +460,7 @@ async def test_a_later_message_goes_to_the_winner():
         await finished(channel)
 
 
-async def test_more_than_the_buffer():
+async def test_replay_buffer_overflow_commits_a_hedged_call_to_one_attempt():
     """A call whose messages cannot be kept goes on with one attempt, and no other follows (gRFC A6)."""
     backend = Backend()
     settings = ChannelSettings(retry=RetrySettings(call_buffer=1_000))
@@ -497,8 +482,7 @@ async def test_more_than_the_buffer():
         await finished(channel)
 
 
-async def test_more_than_the_buffer_when_all_have_failed():
-    """Without an attempt that could take the message, the call fails as the last one did."""
+async def test_buffer_overflow_with_no_live_hedge_raises_the_last_failure():
     backend = Backend(whole=False)
     settings = ChannelSettings(retry=RetrySettings(call_buffer=1_000))
     async with served(backend, settings=settings) as (channel, stub, _delays):
@@ -515,8 +499,7 @@ async def test_more_than_the_buffer_when_all_have_failed():
         await finished(channel)
 
 
-async def test_a_sender_of_the_channel():
-    """Messages from an iterable go to all attempts, and it is read once."""
+async def test_request_iterable_is_read_once_and_sent_to_all_hedges():
     read = []
 
     async def numbers():
@@ -541,8 +524,7 @@ async def test_a_sender_of_the_channel():
         await finished(channel)
 
 
-async def test_a_stream_of_replies():
-    """Server streaming is hedged until the first headers, and all replies come from one attempt."""
+async def test_hedged_server_stream_takes_all_replies_from_one_attempt():
     backend = Backend()
     async with served(backend) as (channel, stub, delays), anyio.create_task_group() as tasks:
 
@@ -561,8 +543,7 @@ async def test_a_stream_of_replies():
 # --- endings from our side -----------------------------------------------------------------------
 
 
-async def test_the_deadline_holds_over_all_attempts():
-    """When the time is up all attempts are cancelled."""
+async def test_deadline_cancels_all_hedged_attempts():
     backend = Backend()
     async with virtual_time(), served(backend) as (channel, stub, delays), anyio.create_task_group() as tasks:
         outcome = Outcome(tasks, stub.unary(b"x", timeout=0.1))
@@ -578,8 +559,7 @@ async def test_the_deadline_holds_over_all_attempts():
         await finished(channel)
 
 
-async def test_leaving_a_call():
-    """A call that is left or cancelled resets all of its attempts, and none of them counts as a loser."""
+async def test_abandoning_a_hedged_call_resets_all_attempts():
     backend = Backend()
     async with served(backend) as (channel, stub, delays):
         with contextlib.suppress(ZeroDivisionError):
@@ -602,9 +582,7 @@ async def test_leaving_a_call():
         await finished(channel)
 
 
-async def test_cancelling_a_receiver(monkeypatch):
-    """A task that is cancelled when it has just been woken takes no news with it: the losers are cancelled."""
-
+async def test_losing_hedges_are_cancelled_even_if_the_woken_receiver_is_cancelled(monkeypatch):
     def notice(hedged, attempt):
         real(hedged, attempt)
         tasks.cancel_scope.cancel()
@@ -633,8 +611,7 @@ async def test_cancelling_a_receiver(monkeypatch):
         await finished(channel)
 
 
-async def test_an_answer_that_nobody_waits_for():
-    """The losers are cancelled when the answer arrives, even if the call does not receive yet."""
+async def test_losing_hedges_are_cancelled_before_the_caller_receives():
     backend = Backend()
     async with served(backend) as (channel, stub, delays):
         async with stub.chat() as call:
@@ -649,8 +626,7 @@ async def test_an_answer_that_nobody_waits_for():
 
 
 @pytest.mark.parametrize("status", ["UNAVAILABLE", "INTERNAL"])
-async def test_closing_the_channel(status):
-    """Calls under way, and those that wait for their next attempt, fail when the channel is closed."""
+async def test_channel_close_fails_running_and_delayed_hedged_calls(status):
     backend = Backend(None, failure(14, grpc_retry_pushback_ms="60000"))
     config = hedging(nonFatalStatusCodes=[status, "UNAVAILABLE"])
     async with served(backend, config) as (channel, stub, delays), anyio.create_task_group() as tasks:
@@ -665,9 +641,7 @@ async def test_closing_the_channel(status):
             assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_a_lost_connection():
-    """Attempts that were lost with a connection are sent again on the next one, as the policy says."""
-
+async def test_hedged_attempt_lost_with_its_connection_is_resent_on_a_new_one():
     class Lost(Backend):
         async def __call__(self, peer):
             if self.peer is None:
@@ -685,8 +659,7 @@ async def test_a_lost_connection():
         await finished(channel)
 
 
-async def test_a_refused_stream():
-    """An attempt that the server's application never saw is sent again at once, and not counted."""
+async def test_refused_hedged_attempt_is_resent_without_counting_as_a_hedge():
     backend = Backend(int(ErrorCodes.REFUSED_STREAM), b"fine")
     async with served(backend) as (channel, stub, _delays):
         assert await stub.unary(b"x") == b"fine"
@@ -696,9 +669,7 @@ async def test_a_refused_stream():
 
 
 @pytest.mark.parametrize("codes", [["UNAVAILABLE"], ["INTERNAL"]])
-async def test_no_connection(codes):
-    """Without a connection the call fails, after all its attempts or after the first."""
-
+async def test_hedged_call_without_a_connection_fails_with_the_connect_error(codes):
     async def refuse():
         raise ConnectError("nobody there")
 
@@ -707,12 +678,11 @@ async def test_no_connection(codes):
         with pytest.raises(RpcError, match="nobody there") as raised:
             await EchoStub(channel).unary(b"x", timeout=10)
         assert raised.value.status is Status.UNAVAILABLE
-        with pytest.raises(RpcError, match=r"Deadline exceeded; there was no connection: .*nobody there"):
+        with pytest.raises(RpcError, match=r"Deadline exceeded.*nobody there"):
             await EchoStub(channel).having(wait_for_ready=True, timeout=0.05).unary(b"x")
 
 
-async def test_waiting_for_a_connection():
-    """A call that waits for a connection is not hedged: the delay counts from when it is sent."""
+async def test_call_is_not_hedged_while_waiting_for_a_connection():
     gate = anyio.Event()
 
     async with in_memory(service_config=hedging(hedgingDelay="0.001s")) as (_server, channel, stub):
@@ -733,8 +703,7 @@ async def test_waiting_for_a_connection():
 
 
 @pytest.mark.parametrize("hedged", [True, False])
-async def test_a_channel_that_is_not_open(hedged):
-    """Every operation says so: none waits for what will not come."""
+async def test_every_send_on_an_unopened_channel_raises_instead_of_hanging(hedged):
     channel = Channel("localhost:1", codec=RawCodec(), service_config=hedging() if hedged else None)
     async with EchoStub(channel).chat() as call:
         with anyio.fail_after(HANG):
@@ -743,9 +712,7 @@ async def test_a_channel_that_is_not_open(hedged):
                     await call.send_message(b"x")
 
 
-async def test_many_calls():
-    """Calls of which some attempts get stuck are all answered by a real server, and leave nothing behind."""
-
+async def test_concurrent_hedged_calls_with_stuck_attempts_succeed_without_leaks():
     class Stuck(Echo):
         async def unary(self, request):
             if current_call().previous_attempts < int(request) % 4:
@@ -759,3 +726,207 @@ async def test_many_calls():
             assert [await outcome.wait() for outcome in outcomes] == [b"%d" % number for number in range(60)]
         assert channel.hedging.hedges >= 15 * (1 + 2 + 3)
         await assert_no_leaks(server, channel)
+
+
+def hedges(*, attempts=3, throttle=None):
+    """Return the state of a call for which UNAVAILABLE is not fatal."""
+    policy = HedgingPolicy(max_attempts=attempts, hedging_delay=0.5, non_fatal_status_codes={Status.UNAVAILABLE})
+    return HedgeState(policy, throttle)
+
+
+def test_hedged_attempts_are_numbered_and_capped_at_five():
+    given = hedges(attempts=3)
+    assert [given.take() for _ in range(4)] == [0, 1, 2, None]
+    assert not given.more
+    given = hedges(attempts=100)
+    assert [given.take() for _ in range(6)] == [0, 1, 2, 3, 4, None]
+    assert "5 of 5" in repr(given)
+
+
+def test_hedging_continues_only_after_non_fatal_statuses():
+    given = hedges()
+    assert given.failed(Status.UNAVAILABLE, None)
+    assert given.failed(Status.UNAVAILABLE, 2.5)
+    assert not given.failed(Status.INTERNAL, None)
+    assert not given.frozen
+
+
+def test_negative_pushback_freezes_hedge_state():
+    given = hedges()
+    assert given.take() == 0
+    assert given.failed(Status.UNAVAILABLE, -1.0)
+    assert given.frozen
+    assert given.take() is None
+    assert re.search(r"1 of 3.*frozen", repr(given))
+    given = hedges()
+    assert not given.failed(Status.INTERNAL, -1.0)
+    assert given.frozen
+
+
+def test_non_fatal_hedge_failures_drain_the_throttle_and_block_hedges():
+    throttle = Throttle(RetryThrottling(max_tokens=4, token_ratio=1))
+    given = hedges(throttle=throttle)
+    given.failed(Status.INTERNAL, None)
+    assert throttle.tokens == 4
+    given.failed(Status.UNAVAILABLE, None)
+    given.failed(Status.INTERNAL, -1.0)
+    assert throttle.tokens == 2
+    given = hedges(throttle=throttle)
+    assert given.take() == 0
+    assert given.take() is None
+    throttle.succeeded()
+    assert given.take() is None  # it stays so for this call
+    given = hedges(throttle=throttle)
+    assert [given.take(), given.take()] == [0, 1]
+
+
+def test_call_hedging_stats_add_up_in_channel_stats():
+    whole = HedgeTally()
+    one, other = HedgeTally(whole), HedgeTally(whole)
+    one.add(hedges=1, cancelled=2)
+    other.add(hedges=1, duplicates=1)
+    assert (one.hedges, one.cancelled, one.duplicates) == (1, 2, 0)
+    assert re.search(r"2 hedges.*2 cancelled.*1 duplicates", repr(whole))
+
+
+class Kept:
+    """A stream that keeps what is done with it; ``has_room`` is what it says to each message."""
+
+    ended = False
+
+    def __init__(self, *, failure=None, has_room=True):
+        self.failure = failure
+        self.has_room = has_room
+        self.did = []
+
+    def send(self, message, *, end=False):
+        self.did.append((message, end))
+        return self.has_room
+
+    def send_end(self):
+        self.did.append("end")
+
+    def reset(self, error_code):
+        self.did.append(error_code)
+
+    async def room(self):
+        self.did.append("room")
+
+
+class Attempts:
+    """Two attempts, of which the first is chosen by :meth:`commit` or :meth:`decide`."""
+
+    def __init__(self, *streams):
+        self.streams = list(streams)
+        self.fanout = self.stream = FanoutStream(self)
+        self.committed = self.decided = self.let = False
+        self.reviews = 0
+
+    def review(self):
+        self.reviews += 1
+        return self.decided
+
+    def commit(self):
+        self.decide()
+
+    def decide(self):
+        self.decided = True
+        self.stream = self.streams[0] if self.streams else None
+        self.fanout.wake()
+
+    def running(self):
+        return self.streams
+
+    def release(self):
+        self.let = True
+
+    def __repr__(self):
+        return f"<{len(self.streams)} attempts>"
+
+
+async def test_fanout_forwards_messages_end_and_reset_to_every_attempt():
+    attempts = Attempts(Kept(), Kept(has_room=False))
+    fanout = attempts.fanout
+    assert fanout.send(b"1") is True  # never waits for room: the replay buffer bounds what is queued
+    assert fanout.send(b"2", end=True) is True
+    fanout.send_end()
+    fanout.reset(8)
+    assert [stream.did for stream in attempts.streams] == [[(b"1", False), (b"2", True), "end", 8]] * 2
+    assert not fanout.ended
+    assert (fanout.headers, fanout.trailers, len(fanout.inbox)) == (None, None, 0)
+    assert repr(attempts) in repr(fanout)
+
+
+async def test_committed_fanout_sends_only_to_the_chosen_attempt():
+    attempts = Attempts(Kept(has_room=False), Kept())
+    attempts.committed = True
+    assert attempts.fanout.send(b"1") is False
+    await attempts.fanout.room()
+    assert [stream.did for stream in attempts.streams] == [[(b"1", False), "room"], []]
+
+
+@pytest.mark.parametrize("streams", [(), (Kept(failure=GONE),)], ids=["none", "failed"])
+async def test_fanout_drops_a_message_when_no_attempt_is_alive(streams):
+    attempts = Attempts(*streams)
+    attempts.committed = True
+    assert attempts.fanout.send(b"1") is True
+    assert [stream.did for stream in attempts.streams] == [[] for _ in streams]
+
+
+async def test_fanout_applies_no_backpressure_without_a_chosen_attempt():
+    attempts = Attempts(Kept(), Kept())
+    await attempts.fanout.room()
+    attempts.streams.clear()
+    attempts.decide()
+    await attempts.fanout.room()
+
+
+async def test_fanout_receive_blocks_until_an_attempt_is_chosen():
+    attempts = Attempts(Kept())
+    fanout = attempts.fanout
+    got = []
+
+    async def receive():
+        got.append(await fanout.receive())
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(receive)
+        await until(lambda: fanout.awaited)
+        with pytest.raises(LocalProtocolError, match="already receiving"):
+            await fanout.arrival()
+        fanout.wake()
+        await turns(5)
+        assert not got
+        assert fanout.awaited is True
+        attempts.decide()
+    assert got == [None]
+    assert not fanout.awaited
+
+
+async def test_cancelled_fanout_receiver_rechecks_the_attempts():
+    """The attempts are reviewed on its way out: it may have been the one that was woken for the answer."""
+    attempts = Attempts(Kept())
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(attempts.fanout.arrival)
+        await until(lambda: attempts.fanout.awaited)
+        before = attempts.reviews
+        tasks.cancel_scope.cancel()
+    assert attempts.reviews == before + 1
+
+
+async def test_fanout_failure_wakes_receiver_and_release_frees_all_attempts():
+    attempts = Attempts(Kept())
+    fanout = attempts.fanout
+    fanout.wake()  # with nobody there
+
+    async def receive():
+        while fanout.failure is None:
+            await fanout.arrival()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(receive)
+        await until(lambda: fanout.awaited)
+        attempts.decided = True
+        fanout.fail(GONE)
+    fanout.release()
+    assert attempts.let

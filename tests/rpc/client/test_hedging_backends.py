@@ -82,7 +82,7 @@ class Moody(Echo):
             await anyio.sleep(self.random.expovariate(1000))
 
 
-async def test_one_of_three_has_stalled():
+async def test_hedging_bypasses_a_stalled_backend_and_cancels_its_handlers():
     """Every call is answered by one of the others, and the stalled one is told to stop.
 
     In virtual time, for a machine that is busy for 20 ms makes hedges of its own.
@@ -99,9 +99,7 @@ async def test_one_of_three_has_stalled():
         assert sum((service.completed for service in services), Counter()).total() == 12 + channel.hedging.duplicates
 
 
-async def test_the_first_to_fail_is_passed_over():
-    """A non-fatal failure of one server is followed by an attempt at another at once."""
-
+async def test_non_fatal_failure_is_hedged_to_another_backend_immediately():
     class Broken(Echo):
         async def unary(self, request):
             current_call().abort(Status.UNAVAILABLE, "broken")
@@ -153,7 +151,7 @@ class TestInVirtualTime:
             return seconds, channel.hedging
 
     @pytest.mark.slow
-    async def test_a_stalled_server_of_three(self):
+    async def test_hedging_keeps_p99_near_twice_the_median_with_a_stalled_backend(self):
         """The 99th percentile is about twice the median, and every second completion is told of.
 
         More than some 20 calls a second that the stalled server does not answer are a flood of resets to it.
@@ -171,8 +169,7 @@ class TestInVirtualTime:
         assert completed.total() - CALLS == tally.duplicates
 
     @pytest.mark.slow
-    async def test_completions_that_cross(self):
-        """With a delay below the service time calls are often completed twice, and each time that is told of."""
+    async def test_hedging_stats_count_every_duplicate_completion(self):
         random = Random(SEED + 1)
         services = [Backend(lambda: random.uniform(0.005, 0.015)) for _ in range(3)]
         seconds, tally = await self.run(services, hedging(0.004, 3), CALLS // 2, random, rate=100)
@@ -183,7 +180,7 @@ class TestInVirtualTime:
         print(f"seed {SEED + 1}: {tally!r}")
 
     @pytest.mark.slow
-    async def test_everything_at_once(self):
+    async def test_hedged_calls_end_without_leaks_under_random_faults(self):
         """Slow, failing and refusing servers, lost connections, deadlines, callers that leave: every call ends, and
         nothing is left of any.
         """

@@ -1,4 +1,4 @@
-"""Operations of hedged calls are cancelled at every checkpoint that they have, and everything works on."""
+"""Hedged calls stay usable when an operation is cancelled at any checkpoint."""
 
 import pytest
 
@@ -42,9 +42,7 @@ async def finish(call, sent):
     assert await call.recv_message() is None
 
 
-async def test_a_unary_call(every):
-    """A call that is cancelled leaves nothing."""
-
+async def test_hedged_unary_call_cancelled_at_any_checkpoint_leaks_nothing(every):
     async def scenario(knife, stub):
         assert await knife(stub.unary, b"x") in (None, b"x")
 
@@ -52,9 +50,7 @@ async def test_a_unary_call(every):
 
 
 @pytest.mark.slow
-async def test_a_stream_of_replies(every):
-    """So does one with many replies."""
-
+async def test_hedged_server_stream_cancelled_at_any_checkpoint_leaks_nothing(every):
     async def scenario(knife, stub):
         async def collect():
             async with stub.count(b"3") as replies:
@@ -65,9 +61,7 @@ async def test_a_stream_of_replies(every):
     await every(scenario)
 
 
-async def test_send_message(every):
-    """A message that was cancelled is sent once or not at all on each attempt, and the call goes on."""
-
+async def test_cancelled_hedged_send_sends_once_or_not_at_all(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await knife(call.send_message, b"first")
@@ -76,9 +70,7 @@ async def test_send_message(every):
     await every(scenario, least=0)
 
 
-async def test_send_more_than_is_kept(every):
-    """The call goes on with one attempt."""
-
+async def test_hedged_call_survives_a_cancelled_send_that_overflows_the_buffer(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_request()
@@ -88,9 +80,7 @@ async def test_send_more_than_is_kept(every):
     await every(scenario)
 
 
-async def test_recv_message(every):
-    """No message is lost by a cancelled recv_message, and the attempts are decided."""
-
+async def test_cancelled_hedged_receive_loses_no_message(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"1")
@@ -103,9 +93,7 @@ async def test_recv_message(every):
     await every(scenario)
 
 
-async def test_recv_initial_metadata(every):
-    """The headers of the winner are there for the next to ask."""
-
+async def test_cancelled_hedged_recv_initial_metadata_can_be_repeated(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"1")
@@ -117,9 +105,7 @@ async def test_recv_initial_metadata(every):
     await every(scenario)
 
 
-async def test_leaving(every):
-    """Leaving a block whose status is due waits for it, or not."""
-
+async def test_hedged_call_cancelled_while_exiting_its_block_leaks_nothing(every):
     async def scenario(knife, stub):
         async def block():
             async with stub.chat() as call:

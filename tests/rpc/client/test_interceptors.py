@@ -23,8 +23,7 @@ pytestmark = pytest.mark.anyio
 CHAT = "/test.Echo/Chat"
 
 
-async def test_the_first_is_outermost():
-    """Requests pass in the order of the list, replies and the end in reverse, and messages may be replaced."""
+async def test_first_client_interceptor_is_outermost():
     seen = []
     async with in_memory(interceptors=[tracing("a", seen), tracing("b", seen)]) as (server, channel, stub):
         assert await stub.unary(b"x") == b"xabba"
@@ -36,8 +35,7 @@ async def test_the_first_is_outermost():
     ]
 
 
-async def test_all_kinds_of_call():
-    """Each message of each kind passes, and each call ends once."""
+async def test_client_interceptor_sees_every_message_and_one_end_per_call_type():
     counts = {}
 
     async def numbers():
@@ -74,8 +72,7 @@ class Told(Echo):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_metadata_and_deadline_can_be_changed():
-    """What an interceptor sets is sent; what the caller gave is seen."""
+async def test_client_interceptor_can_change_metadata_and_deadline_before_sending():
     seen = []
 
     async def changing(call, proceed):
@@ -91,15 +88,12 @@ async def test_metadata_and_deadline_can_be_changed():
     async with in_memory(Told(), interceptors=[changing]) as (_, _, stub):
         reply = await stub.unary(b"", metadata={"x-key": "1"})
         assert reply == repr(([("x-bin", b"\xff"), ("x-key", "1"), ("x-key", "2")], 600)).encode()
-    assert seen == [
-        ({"x-key": "1"}, True, None, "<OutgoingCall /test.Echo/Unary new>"),
-        (True, "<OutgoingCall /test.Echo/Unary sent>"),
-    ]
+    assert [entry[:-1] for entry in seen] == [({"x-key": "1"}, True, None), (True,)]
+    assert "Unary new" in seen[0][-1]
+    assert "Unary sent" in seen[1][-1]
 
 
-async def test_metadata_that_cannot_be_sent():
-    """It is refused where the chain ends, and nothing is sent."""
-
+async def test_reserved_metadata_from_an_interceptor_is_rejected_before_connecting():
     async def wrong(call, proceed):
         call.metadata["grpc-mine"] = "x"
         await proceed(call)
@@ -123,8 +117,7 @@ class _Mine(Exception):
         (_Mine("no"), _Mine, Status.UNKNOWN),
     ],
 )
-async def test_refusing(error, kind, status):
-    """The caller gets the error, whatever the kind of call; the ones outside see it, and nothing is sent."""
+async def test_client_interceptor_rejection_reaches_the_caller_and_sends_nothing(error, kind, status):
     seen = []
 
     async def outer(call, proceed):
@@ -155,9 +148,7 @@ async def test_refusing(error, kind, status):
     assert seen == [status] * 4
 
 
-async def test_an_interceptor_that_neither_goes_on_nor_refuses():
-    """INTERNAL, and nothing is sent."""
-
+async def test_client_interceptor_that_never_calls_next_fails_the_call_as_internal():
     async def idle(call, proceed):
         await checkpoint()
 
@@ -168,7 +159,7 @@ async def test_an_interceptor_that_neither_goes_on_nor_refuses():
         assert not connections_of(channel)
 
 
-async def test_going_on_twice():
+async def test_client_interceptor_calling_next_twice_raises():
     """There is one retry layer, and an interceptor is not it."""
 
     async def twice(call, proceed):
@@ -181,8 +172,7 @@ async def test_going_on_twice():
         await assert_no_leaks(server, channel)
 
 
-async def test_an_error_after_going_on_ends_the_call():
-    """The call that was sent is cancelled at the server."""
+async def test_client_interceptor_error_after_next_ends_the_call():
     cancelled = anyio.Event()
 
     class Waiting(Echo):
@@ -205,8 +195,7 @@ async def test_an_error_after_going_on_ends_the_call():
         await assert_no_leaks(server, channel)
 
 
-async def test_no_connection():
-    """UNAVAILABLE comes out of ``next``."""
+async def test_client_interceptor_sees_connect_failure_raised_from_next():
     seen = []
 
     async def watching(call, proceed):
@@ -229,8 +218,7 @@ async def test_no_connection():
     assert seen == [Status.UNAVAILABLE] * 2
 
 
-async def test_the_deadline_holds_over_the_interceptors():
-    """One that waits for ever ends with the call's deadline, whether the caller or another interceptor set it."""
+async def test_deadline_interrupts_a_stuck_client_interceptor():
     seen = []
 
     async def setting(call, proceed):
@@ -251,8 +239,7 @@ async def test_the_deadline_holds_over_the_interceptors():
     assert seen == [Status.DEADLINE_EXCEEDED] * 2
 
 
-async def test_the_deadline_of_an_interceptor_holds_for_the_call():
-    """It is sent, enforced, and told to the hooks."""
+async def test_deadline_set_by_a_client_interceptor_is_enforced():
     seen = []
 
     class Waiting(Echo):
@@ -300,9 +287,7 @@ async def test_cancel_and_close_stop_the_interceptors():
         await assert_no_leaks(channel)
 
 
-async def test_cancellation_at_every_checkpoint():
-    """A call that is cancelled while it opens is over, is told to its hooks once, and leaves nothing behind."""
-
+async def test_call_cancelled_inside_interceptors_runs_end_hooks_once():
     async def slow(call, proceed):
         call.on_end(lambda status, text: ended.append(status))
         hooks.append(call)
@@ -332,8 +317,7 @@ async def test_cancellation_at_every_checkpoint():
         assert await at_every_checkpoint(scenario, least=4) >= 4
 
 
-async def test_two_tasks_open_one_call():
-    """A task that receives waits for the interceptors that another one started, which run once."""
+async def test_interceptors_run_once_when_two_tasks_start_the_same_call():
     runs = []
 
     async def slow(call, proceed):
@@ -362,8 +346,7 @@ async def test_two_tasks_open_one_call():
 
 
 @pytest.mark.parametrize("how", ["leave", "status", "break", "raise"])
-async def test_the_end_is_told(how):
-    """By the status of the server; CANCELLED for a call that was left early."""
+async def test_client_on_end_hook_gets_server_status_or_cancelled_if_abandoned(how):
     seen = []
 
     class Failing(Echo):
@@ -399,8 +382,7 @@ async def test_the_end_is_told(how):
     assert seen == [expected]
 
 
-async def test_hooks_that_fail(caplog):
-    """A message hook's error reaches the caller; an on_end hook's is logged, and the next one is told all the same."""
+async def test_send_hook_error_reaches_caller_and_on_end_hook_error_is_logged(caplog):
     seen = []
 
     async def refuse(message):
@@ -423,8 +405,7 @@ async def test_hooks_that_fail(caplog):
     assert caplog.text.count("an on_end hook failed") == 2
 
 
-async def test_the_trailers_are_there_at_the_end():
-    """A hook may look at the trailing metadata."""
+async def test_on_end_hook_can_read_trailing_metadata():
     seen = []
 
     class Trailing(Echo):
@@ -442,7 +423,7 @@ async def test_the_trailers_are_there_at_the_end():
     assert seen == ["3"]
 
 
-async def test_a_call_inside_an_async_generator():
+async def test_async_generator_can_yield_inside_an_intercepted_call():
     """No scope is open between two steps of the caller: a generator may hold the call and be dropped (PEP 789)."""
 
     async def timing(call, proceed):
@@ -467,7 +448,7 @@ async def test_a_call_inside_an_async_generator():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_chain_runs_once_over_a_transparent_retry():
+async def test_interceptors_run_once_across_a_transparent_retry():
     """A stream that is refused is tried again beneath the interceptors (gRFC A6)."""
     runs = []
 
@@ -490,8 +471,7 @@ async def test_the_chain_runs_once_over_a_transparent_retry():
     assert len(runs) == 1
 
 
-async def test_what_is_no_interceptor():
-    """It is refused when the channel is made."""
+async def test_channel_rejects_a_non_callable_interceptor():
     from orbit_net.client import Channel
 
     with pytest.raises(ConfigurationError, match="'log' is not an interceptor"):

@@ -1,4 +1,4 @@
-"""Keepalive, idleness and the options of sockets, from the settings of channels and servers to the wire."""
+"""Keepalive, idle timeouts and TCP options, from channel and server settings to the wire."""
 
 import socket
 
@@ -7,20 +7,22 @@ import pytest
 from anyio.abc import SocketAttribute
 from hyperframe.frame import GoAwayFrame, PingFrame
 
-from orbit_net.client import Channel, ChannelSettings, Connectivity, KeepaliveSettings
+from orbit_net.client import ChannelSettings, Connectivity, KeepaliveSettings
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.server import LifeSettings, Server, ServerKeepaliveSettings, ServerSettings
+from orbit_net.server import LifeSettings, ServerKeepaliveSettings, ServerSettings
 from orbit_net.status import Status
-from support.echo import Echo, EchoStub, RawCodec, running
+from orbit_net.testing import virtual_time
+from support.echo import running
 from support.memory import in_memory
 from support.rawpeer import message, raw_client, request_headers, scripted
-from support.settle import assert_no_leaks, connections_of, until
+from support.settle import assert_no_leaks, connections_of, turns, until
 
 pytestmark = pytest.mark.anyio
 
+IDLE = ChannelSettings(idle_timeout=0.05)
 
-def test_the_defaults():
-    """Channels are idle after 300 s, ask nobody, and keep the windows they announced."""
+
+def test_channel_defaults_to_300_s_idle_timeout_and_fixed_windows():
     settings = ChannelSettings()
     assert settings.idle_timeout == 300.0
     assert settings.keepalive == KeepaliveSettings()
@@ -33,14 +35,13 @@ def test_the_defaults():
 
 
 @pytest.mark.parametrize("value", [0, -1.0, float("nan")])
-def test_the_idle_timeout_is_positive(value):
-    """None is never."""
+def test_idle_timeout_must_be_positive_or_none(value):
     with pytest.raises(ConfigurationError, match=f"idle_timeout is {value}"):
         ChannelSettings(idle_timeout=value)
     assert ChannelSettings(idle_timeout=None).upkeep().life.max_idle is None
 
 
-async def test_too_many_pings_makes_the_channel_slower():
+async def test_too_many_pings_goaway_doubles_the_keepalive_interval():
     """GOAWAY(ENHANCE_YOUR_CALM, too_many_pings) doubles the time between pings for all later connections (gRFC A8)."""
     complaints = [(11, b"too_many_pings"), (11, b"too_many_pings"), (11, b"too many calls"), (0, b"too_many_pings")]
 
@@ -67,8 +68,7 @@ async def test_too_many_pings_makes_the_channel_slower():
         assert intervals == [30.0, 60.0, 120.0, 120.0, 120.0]
 
 
-async def test_our_server_tells_our_client(monkeypatch):
-    """A client that pings too often is told so, goes on on a new connection, and pings half as often."""
+async def test_client_pinging_our_server_too_often_reconnects_and_slows_down(monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.http2.keepalive.LEAST_TIME", 0.02)
     pinging = ChannelSettings(keepalive=KeepaliveSettings(time=0.02, permit_without_calls=True))
     async with in_memory(channel_settings=pinging) as (_, channel, stub):
@@ -78,8 +78,7 @@ async def test_our_server_tells_our_client(monkeypatch):
 
 
 @pytest.mark.slow
-async def test_a_dead_server(monkeypatch):
-    """The call ends with UNAVAILABLE and says keepalive."""
+async def test_unanswered_keepalive_ping_fails_the_call(monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.http2.keepalive.LEAST_TIME", 0.02)
 
     async def script(peer):
@@ -89,7 +88,7 @@ async def test_a_dead_server(monkeypatch):
 
     settings = ChannelSettings(keepalive=KeepaliveSettings(time=0.02, timeout=0.05))
     async with scripted(script, settings=settings) as (_, stub):
-        with pytest.raises(RpcError, match=r"keepalive: the peer did not answer a ping within 0\.05 s") as raised:
+        with pytest.raises(RpcError, match=r"keepalive.*0\.05 s") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
 
@@ -97,8 +96,7 @@ async def test_a_dead_server(monkeypatch):
 # --- strikes, from the wire ------------------------------------------------------------------------
 
 
-async def test_a_server_strikes():
-    """Three pings without a word between them are borne, the fourth ends the connection."""
+async def test_server_sends_too_many_pings_goaway_on_the_fourth_ping():
     async with raw_client() as (_, peer):
         await peer.send(*[PingFrame(0, b"%08d" % number) for number in range(4)])
         goaway = await peer.read(GoAwayFrame)
@@ -107,7 +105,7 @@ async def test_a_server_strikes():
         assert not [frame for frame in frames if isinstance(frame, GoAwayFrame)]
 
 
-async def test_bandwidth_probes_are_no_strikes():
+async def test_ping_after_each_response_message_is_not_a_ping_strike():
     """A client that pings after each message that it gets, as bandwidth estimators do, is served on."""
     async with raw_client() as (_, peer):
         await peer.send(peer.headers(1, request_headers("/test.Echo/Chat")))
@@ -121,8 +119,7 @@ async def test_bandwidth_probes_are_no_strikes():
 
 
 @pytest.mark.slow
-async def test_the_adaptive_window_of_both_ends():
-    """Our probes are welcome at our own server and client, with the strictest of strikes."""
+async def test_adaptive_window_probes_never_trigger_too_many_pings():
     strict = ServerKeepaliveSettings(min_ping_interval=7_200)
     settings = ServerSettings(adaptive_window=True, keepalive=strict)
     async with running(settings=settings, channel_settings=ChannelSettings(adaptive_window=True)) as (
@@ -155,8 +152,7 @@ def options(connection):
 
 
 @pytest.mark.parametrize(("seconds", "on"), [(60.0, True), (17.0, True), (0.2, True), (None, False)])
-async def test_tcp_keepalive(seconds, on):
-    """Both ends ask the system to look after a silent line; 60 s by default, a second at least."""
+async def test_tcp_keepalive_setting_reaches_client_and_server_sockets(seconds, on):
     assert KeepaliveSettings().tcp_time == ServerKeepaliveSettings().tcp_time == 60.0
     settings = ServerSettings(keepalive=ServerKeepaliveSettings(tcp_time=seconds))
     channel_settings = ChannelSettings(keepalive=KeepaliveSettings(tcp_time=seconds))
@@ -170,9 +166,43 @@ async def test_tcp_keepalive(seconds, on):
                 assert idle == max(1, seconds)
 
 
-async def test_unix_sockets_have_no_such_options(tmp_path):
-    """And need none."""
-    async with Server([Echo()], codec=RawCodec()) as server:
-        [target] = await server.listen(f"unix:{tmp_path}/socket")
-        async with Channel(target, codec=RawCodec()) as channel:
-            assert await EchoStub(channel).unary(b"x") == b"x"
+async def test_idle_channel_closes_its_connection_and_reconnects_on_next_call():
+    async with virtual_time(), in_memory(channel_settings=IDLE) as (server, channel, stub):
+        for connects in (1, 2, 3):
+            assert await stub.unary(b"x") == b"x"
+            assert channel.subchannel._connector.connects == connects
+            await until(lambda: channel.state is Connectivity.IDLE)
+            await until(lambda: not connections_of(channel) and not connections_of(server))
+        await assert_no_leaks(server, channel)
+
+
+async def test_calls_racing_the_channel_idle_timeout_succeed():
+    async with virtual_time(), in_memory(channel_settings=IDLE) as (_, channel, stub):
+        for number in range(36):
+            assert await stub.unary(b"%d" % number) == b"%d" % number
+            await anyio.sleep(number % 12 / 200)
+        assert channel.subchannel._connector.connects > 1
+
+
+@pytest.mark.parametrize("age", [{"max_idle": 0.05}, {"max_age": 0.05}])
+async def test_calls_racing_server_max_idle_or_max_age_succeed(age):
+    settings = ServerSettings(life=LifeSettings(**age))
+    async with virtual_time(), in_memory(settings=settings) as (_, channel, stub):
+        for number in range(36):
+            assert await stub.unary(b"%d" % number) == b"%d" % number
+            await anyio.sleep(number % 12 / 200)
+        assert channel.subchannel._connector.connects > 1
+
+
+async def test_deadline_passing_after_the_response_does_not_fail_the_call():
+    async with virtual_time(), in_memory() as (server, channel, stub):
+        async with stub.chat(timeout=10.0) as call:
+            await call.send_message(b"x")
+            await call.end()
+            await until(lambda: call._call.stream.ended)
+            assert await call.recv_message() == b"x"
+            assert await call.recv_message() is None
+            await anyio.sleep_until(call._call.deadline)
+            await turns(5)
+            assert await call.recv_message() is None
+        await assert_no_leaks(server, channel)

@@ -30,7 +30,7 @@ async def mirrored(count, **options):
 
 
 @pytest.mark.slow
-async def test_the_element_limit_follows_the_size_limit():
+async def test_decoder_element_limit_scales_with_max_receive_message():
     client = {"settings": ChannelSettings(max_receive_message=8 << 20)}
     server = {"server_settings": ServerSettings(max_receive_message=8 << 20)}
     assert await mirrored(110_000, **client, **server) == 110_000
@@ -40,7 +40,7 @@ async def test_the_element_limit_follows_the_size_limit():
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
 
 
-async def test_an_explicit_element_limit_is_kept():
+async def test_explicit_max_elements_is_not_raised_by_the_message_size_limit():
     with pytest.raises(RpcError, match=r"more than 10 elements \(max_elements\)") as raised:
         await mirrored(100, codec=Codec(max_elements=10), server_settings=ServerSettings(max_receive_message=1 << 30))
     assert raised.value.status is Status.RESOURCE_EXHAUSTED

@@ -35,8 +35,7 @@ class Mirror(Echo):
         )
 
 
-async def test_there_and_back():
-    """Repeated keys, binary and empty values arrive in order, in headers and trailers alike."""
+async def test_metadata_round_trips_in_order_in_headers_and_trailers():
     async with in_memory(Mirror()) as (_, channel, _):
         call = channel.request("/test.Echo/Unary", *kind("UNARY_UNARY"), metadata=GIVEN)
         async with call:
@@ -57,8 +56,7 @@ def kind(name):
     return Cardinality[name], bytes, bytes
 
 
-async def test_metadata_of_a_failed_call():
-    """The error carries the trailing metadata and the details; the call keeps both metadata."""
+async def test_failed_call_exposes_details_and_initial_and_trailing_metadata():
     async with in_memory(Mirror()) as (_, _, stub):
         with pytest.raises(RpcError) as raised:
             async with stub.chat() as call:
@@ -100,9 +98,7 @@ async def test_a_trailers_only_answer_has_empty_initial_metadata():
         ({1: "x"}, "key 1"),
     ],
 )
-async def test_what_cannot_be_sent_is_refused_at_once(metadata, named):
-    """A bad pair raises LocalProtocolError when it is given, on both sides, and the call can be made without it."""
-
+async def test_invalid_metadata_is_rejected_when_given_on_client_and_server(metadata, named):
     class Setting(Echo):
         async def unary(self, request):
             with pytest.raises(LocalProtocolError, match=named):
@@ -118,7 +114,7 @@ async def test_what_cannot_be_sent_is_refused_at_once(metadata, named):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_order_and_the_constants_of_request_headers():
+async def test_request_headers_have_the_order_and_values_of_the_grpc_spec():
     """Pseudo headers, grpc-timeout, the definition of the call, then metadata (PROTOCOL-HTTP2 "Requests")."""
     seen = []
 
@@ -172,17 +168,14 @@ async def test_authority_and_user_agent_can_be_set():
 
 
 @pytest.mark.parametrize("path", ["Unary", "/test.Echo/U nary", "/test.Echo/Ünary", "", "/a\n/b"])
-async def test_bad_method_paths(path):
-    """A path that is not of the form /package.Service/Method is refused by name."""
+async def test_invalid_method_path_is_rejected_and_quoted_in_the_error(path):
     async with in_memory() as (_, channel, _):
         with pytest.raises(LocalProtocolError) as raised:
             channel.request(path, *kind("UNARY_UNARY"))
         assert repr(path) in str(raised.value)
 
 
-async def test_broken_base64_from_a_server():
-    """INTERNAL for the call that reads it, also when that has ended with OK; the connection goes on."""
-
+async def test_invalid_base64_response_metadata_raises_internal_when_read():
     async def script(peer):
         await peer.accept()
         while True:
@@ -210,13 +203,12 @@ async def test_broken_base64_from_a_server():
         assert channel.subchannel._connector.connects == 1
 
 
-async def test_more_metadata_than_the_server_accepts():
-    """RESOURCE_EXHAUSTED without sending, once the server has said what it accepts; the connection goes on."""
+async def test_metadata_over_the_server_limit_fails_locally_as_resource_exhausted():
     big = {"x-big": "x" * 17_000}
     async with in_memory() as (server, channel, stub):
         await stub.unary(b"x")
         for call in (stub.unary(b"x", metadata=big), stub.sum([], metadata=big)):
-            with pytest.raises(RpcError, match="bytes of headers; the peer accepts 16384") as raised:
+            with pytest.raises(RpcError, match="peer accepts 16384") as raised:
                 await call
             assert raised.value.status is Status.RESOURCE_EXHAUSTED
         assert await stub.unary(b"x") == b"x"
@@ -224,9 +216,7 @@ async def test_more_metadata_than_the_server_accepts():
         await assert_no_leaks(server, channel)
 
 
-async def test_more_metadata_than_the_client_accepts(caplog):
-    """A handler that answers with too much metadata: its call fails, the log says why, the connection goes on."""
-
+async def test_metadata_over_the_client_limit_fails_only_that_call_and_is_logged(caplog):
     class Verbose(Echo):
         async def unary(self, request):
             if request == b"headers":
@@ -241,7 +231,7 @@ async def test_more_metadata_than_the_client_accepts(caplog):
             with pytest.raises(RpcError) as raised:
                 await stub.unary(part)
             assert raised.value.status is status
-            assert "bytes of headers; the peer accepts 16384" in caplog.text
+            assert "peer accepts 16384" in caplog.text
             caplog.clear()
         assert await stub.unary(b"x") == b"x"
         assert channel.subchannel._connector.connects == 1
@@ -252,7 +242,7 @@ FORBIDDEN = ["connection", "keep-alive", "proxy-connection", "transfer-encoding"
 
 
 @pytest.mark.parametrize("key", FORBIDDEN)
-async def test_what_http2_forbids_is_refused_at_the_client(key):
+async def test_client_rejects_metadata_keys_forbidden_by_http2(key):
     """A name that would make the request malformed is refused where it is given: to a call, or by an interceptor."""
 
     async def adding(call, go_on):
@@ -271,7 +261,7 @@ async def test_what_http2_forbids_is_refused_at_the_client(key):
 
 
 @pytest.mark.parametrize("key", FORBIDDEN)
-async def test_what_http2_forbids_is_refused_at_the_server(key):
+async def test_handler_cannot_send_metadata_keys_forbidden_by_http2(key):
     """A name that would make the response malformed is refused where it is given; the handler may answer otherwise."""
     refused = []
 

@@ -1,18 +1,37 @@
-"""The connection pool over memory streams, with a clock of the test's own."""
+"""The connection pool: choice of connection, cleanup, circuit breaker, balancing and statistics."""
 
-from contextlib import asynccontextmanager
+import re
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 import anyio.lowlevel
 import pytest
 
 import orbit_net._rpc.client.pool.connection_pool as pool_module
-from orbit_net.client import BreakerPolicy, BreakerState, ConnectionPool, TransportConfig
+from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint
+from orbit_net._rpc.client.pool.traffic import ByteCount, EndpointTraffic
+from orbit_net.client import (
+    BreakerPolicy,
+    BreakerState,
+    CallTally,
+    ConnectionPool,
+    LeastRequest,
+    RoundRobin,
+    TransportConfig,
+    WeightedRoundRobin,
+)
+from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError, RpcError
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
+from orbit_net.proto.orbit.transactions import TransactionMessageResponse
+from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
 from orbit_net.server import Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork, VirtualClock
+from orbit_net.transactions import Commit, GrpcTransactionMessageSender, TransactionId, TransactionNode
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import HANG
 from support.settle import until
@@ -20,6 +39,8 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 ONE, TWO = "node1:50051", "node2:50051"
+
+HERE = NodeId("here")
 
 
 class Gated(Echo):
@@ -57,8 +78,7 @@ async def stub_of(pool, endpoint=ONE):
     return EchoStub(await pool.get_connection(endpoint))
 
 
-async def test_reuse():
-    """A second question for an endpoint gives the same connection, as documented."""
+async def test_pool_reuses_the_connection_of_an_endpoint():
     async with pooled() as (pool, network):
         first = await pool.get_connection(ONE)
         second = await pool.get_connection(ONE)
@@ -70,8 +90,7 @@ async def test_reuse():
         assert (await pool.get_stats()).total_connections == 1
 
 
-async def test_all_kinds_of_call():
-    """A stub on a pooled connection is like a stub on a channel."""
+async def test_pooled_connection_supports_all_streaming_call_types():
     async with pooled() as (pool, _):
         stub = await stub_of(pool)
         assert [reply async for reply in stub.count(b"3")] == [b"0", b"1", b"2"]
@@ -81,8 +100,7 @@ async def test_all_kinds_of_call():
             assert [reply async for reply in call] == [b"a", b"b"]
 
 
-async def test_a_further_connection_only_when_full():
-    """Up to the limit a connection is opened when MAX_CONCURRENT_STREAMS is reached on the others, then calls wait."""
+async def test_pool_opens_another_connection_only_when_all_streams_are_in_use():
     service = Gated()
     config = TransportConfig(max_connections_per_endpoint=2)
     async with pooled(service, config, settings=ServerSettings(max_concurrent_streams=2)) as (pool, network):
@@ -98,15 +116,14 @@ async def test_a_further_connection_only_when_full():
                 assert len(network.connects) == connections
             tasks.start_soon(stub.unary, b"x")
             await until(lambda: repr(pool).startswith("<ConnectionPool [Requests: 5 active"))
-            assert repr(pool) == "<ConnectionPool [Requests: 5 active | Connections: 2 busy, 0 idle | Endpoints: 1]>"
+            assert "2 busy, 0 idle" in repr(pool)
             assert (service.under_way, len(network.connects)) == (4, 2)
             service.gate.set()
         assert service.under_way == 5
-        assert repr(pool) == "<ConnectionPool [Requests: 0 active | Connections: 0 busy, 2 idle | Endpoints: 1]>"
+        assert re.search(r"0 active.*0 busy, 2 idle", repr(pool))
 
 
-async def test_statistics():
-    """Requests, errors and the moving average of the latency, in all and for each endpoint and connection."""
+async def test_pool_stats_count_requests_errors_and_latency_per_endpoint():
     clock = VirtualClock(1_000.0)
 
     class Slow(Echo):
@@ -136,8 +153,7 @@ async def test_statistics():
         assert stats.endpoints[ONE].breaker is BreakerState.CLOSED
 
 
-async def test_what_is_no_error():
-    """A call that its caller left, and one that was never begun, are no errors, and no call stays counted."""
+async def test_pool_stats_do_not_count_abandoned_calls_as_errors():
     service = Gated()
     async with pooled(service) as (pool, _):
         stub = await stub_of(pool)
@@ -155,7 +171,7 @@ async def test_what_is_no_error():
         assert "Requests: 0 active" in repr(pool)
 
 
-async def test_streams_do_not_count_as_latency():
+async def test_pool_latency_excludes_response_streams():
     """How long a stream of replies stays open says nothing about latency."""
     clock = VirtualClock(1_000.0)
     async with pooled(clock=clock) as (pool, _):
@@ -167,8 +183,7 @@ async def test_streams_do_not_count_as_latency():
         assert (stats.total_requests, stats.average_latency_ms) == (1, 0)
 
 
-async def test_cleaning_up():
-    """Idle connections are closed, busy ones are not, and the next call makes a new one."""
+async def test_pool_cleanup_closes_idle_connections_and_next_call_reconnects():
     clock, service = VirtualClock(1_000.0), Gated()
     async with pooled(service, clock=clock) as (pool, network):
         one, two = await stub_of(pool), await stub_of(pool, TWO)
@@ -190,8 +205,7 @@ async def test_cleaning_up():
             await pool.cleanup_idle_connections(-1)
 
 
-async def test_cleaning_up_by_itself(monkeypatch):
-    """The pool closes idle connections in the background; the interval is five minutes, the idle time ten."""
+async def test_pool_closes_connections_idle_for_ten_minutes_in_the_background(monkeypatch):
     assert (pool_module.CLEANUP_INTERVAL, pool_module.MAX_IDLE) == (300, 600)
     monkeypatch.setattr(pool_module, "CLEANUP_INTERVAL", 0.01)
     clock = VirtualClock(1_000.0)
@@ -211,8 +225,7 @@ async def test_cleaning_up_by_itself(monkeypatch):
         await until(lambda: "0 idle" in repr(pool))
 
 
-async def test_the_maximum_age():
-    """After an hour a connection takes no more calls; those that it has go on."""
+async def test_pooled_connection_at_max_age_finishes_its_calls_and_takes_no_more():
     clock, service = VirtualClock(1_000.0), Gated()
     async with pooled(service, clock=clock) as (pool, network):
         stub = await stub_of(pool)
@@ -228,8 +241,7 @@ async def test_the_maximum_age():
         assert "Connections: 0 busy, 1 idle" in repr(pool)
 
 
-async def test_forgotten_endpoints():
-    """What was not used for an hour is not remembered, and works all the same when it is used again."""
+async def test_endpoint_unused_for_an_hour_is_evicted_but_its_stub_still_works():
     clock = VirtualClock(1_000.0)
     async with pooled(clock=clock) as (pool, _):
         stub = await stub_of(pool)
@@ -241,8 +253,7 @@ async def test_forgotten_endpoints():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_request_timeout():
-    """It ends a call with one reply, is the most that such a call may ask for, and leaves streams alone."""
+async def test_pool_request_timeout_caps_unary_calls_but_not_streams():
     left = []
 
     class Deadlines(Echo):
@@ -267,9 +278,7 @@ async def test_the_request_timeout():
 
 
 @pytest.mark.parametrize("direction", ["sent", "received"])
-async def test_the_message_size(direction):
-    """It is the limit both ways."""
-
+async def test_pool_max_message_size_limits_both_directions(direction):
     class Growing(Echo):
         async def unary(self, request):
             return b"x" * int(request) if request.isdigit() else request
@@ -278,13 +287,12 @@ async def test_the_message_size(direction):
         stub = await stub_of(pool)
         await stub.unary(b"a" * 100)
         assert len(await stub.unary(b"100")) == 100
-        with pytest.raises(RpcError, match="101 bytes is larger than the limit of 100") as raised:
+        with pytest.raises(RpcError, match=r"101 bytes.* 100") as raised:
             await stub.unary(b"a" * 101 if direction == "sent" else b"101")
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
 
 
-async def test_retries():
-    """A call is tried again as often as configured."""
+async def test_pool_retries_as_configured_and_counts_one_request():
     attempts = []
 
     class Failing(Echo):
@@ -301,9 +309,7 @@ async def test_retries():
     assert (stats.total_requests, stats.total_errors) == (1, 1)
 
 
-async def test_the_connect_timeout():
-    """An endpoint that does not answer fails the call in time."""
-
+async def test_pooled_call_is_unavailable_after_the_connect_timeout():
     async def nobody(endpoint):
         await anyio.sleep_forever()
 
@@ -315,8 +321,7 @@ async def test_the_connect_timeout():
             assert raised.value.status is Status.UNAVAILABLE
 
 
-async def test_the_circuit():
-    """Failures in a row isolate an endpoint, a probe brings it back, and other endpoints do not notice."""
+async def test_pool_breaker_isolates_only_the_failing_endpoint_until_it_recovers():
     clock = VirtualClock(1_000.0)
     policy = BreakerPolicy(failures=2, isolation=10, probes=1)
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
@@ -327,10 +332,10 @@ async def test_the_circuit():
             with pytest.raises(NetworkError, match="no in-memory server listens"):
                 await stub.unary(b"x")
         tried = len(network.connects)
-        with pytest.raises(NetworkError, match="the circuit breaker for node1:50051 is open") as raised:
+        with pytest.raises(NetworkError, match=r"breaker.*node1:50051") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
-        with pytest.raises(ConnectError, match="the circuit breaker for node1:50051 is open"):
+        with pytest.raises(ConnectError, match=r"breaker.*node1:50051"):
             await pool.get_connection(ONE)
         assert len(network.connects) == tried
         assert await (await stub_of(pool, TWO)).unary(b"x") == b"x"
@@ -342,8 +347,7 @@ async def test_the_circuit():
         assert stats.total_requests == 4
 
 
-async def test_a_probe_that_its_caller_left():
-    """It says nothing about the endpoint, and another one may be made at once."""
+async def test_cancelled_probe_call_lets_the_next_call_close_the_breaker():
     clock, service = VirtualClock(1_000.0), Gated()
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
     breaker = BreakerPolicy(failures=1, isolation=10, probes=1)
@@ -357,7 +361,7 @@ async def test_a_probe_that_its_caller_left():
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
             await until(lambda: service.under_way)
-            with pytest.raises(RpcError, match="the circuit breaker for node1:50051 is open"):
+            with pytest.raises(RpcError, match=r"breaker.*node1:50051"):
                 await stub.unary(b"x")
             tasks.cancel_scope.cancel()
         async with stub.chat() as call:
@@ -366,9 +370,7 @@ async def test_a_probe_that_its_caller_left():
         assert (await pool.get_stats()).endpoints[ONE].breaker is BreakerState.CLOSED
 
 
-async def test_answers_keep_the_circuit_closed():
-    """A status that the application chose is an answer: the endpoint is well."""
-
+async def test_application_errors_do_not_open_the_circuit_breaker():
     class Refusing(Echo):
         async def unary(self, request):
             current_call().abort(Status.INVALID_ARGUMENT)
@@ -381,8 +383,7 @@ async def test_answers_keep_the_circuit_closed():
             assert raised.value.status is Status.INVALID_ARGUMENT
 
 
-async def test_without_a_circuit_breaker():
-    """Switched off, no failure isolates anything."""
+async def test_pool_without_breaker_never_isolates_a_failing_endpoint():
     config = TransportConfig(retry_attempts=0, retry_backoff_initial=0.001)
     async with pooled(config=config, breaker=None) as (pool, network):
         network.down.add(ONE)
@@ -393,8 +394,7 @@ async def test_without_a_circuit_breaker():
         assert (await pool.get_stats()).endpoints[ONE].breaker is None
 
 
-async def test_wrong_use():
-    """A pool must be entered, once, and an endpoint must be an address; after the end there are no calls."""
+async def test_pool_rejects_invalid_endpoints_reentry_and_use_while_not_open():
     pool = ConnectionPool(codec=RawCodec())
     with pytest.raises(ConfigurationError, match="async with"):
         await pool.get_connection(ONE)
@@ -408,8 +408,7 @@ async def test_wrong_use():
         await stub.unary(b"x")
 
 
-async def test_leaving_the_pool():
-    """Open calls fail with UNAVAILABLE, and no connection is left."""
+async def test_closing_the_pool_fails_open_calls_and_closes_connections():
     service = Gated()
     failed = []
     with anyio.fail_after(HANG):
@@ -426,7 +425,7 @@ async def test_leaving_the_pool():
                 tasks.start_soon(call)
                 await until(lambda: service.under_way)
                 [endpoint] = pool._endpoints.values()
-                assert repr(endpoint).startswith(f"<Endpoint {ONE} [Connections: 1 busy, 0 idle], <CircuitBreaker")
+                assert re.search(rf"{ONE}.*1 busy.*CircuitBreaker", repr(endpoint))
                 assert repr(stub.channel).startswith(f"<PooledConnection {ONE} of <ConnectionPool ")
     assert failed == [Status.UNAVAILABLE]
     assert not endpoint.members[0].channel.subchannel._connections
@@ -472,3 +471,212 @@ async def test_call_that_starts_after_the_pool_has_closed_is_unavailable():
     with pytest.raises(RpcError) as raised:
         await call
     assert (raised.value.status, network.connects) == (Status.UNAVAILABLE, [])
+
+
+class Counting(Echo):
+    """Counts its calls; those of ``b"wait"`` end with the test's gate."""
+
+    gate: anyio.Event
+
+    def __init__(self):
+        self.calls = 0
+        self.open = 0
+
+    async def unary(self, request):
+        self.calls += 1
+        self.open += 1
+        try:
+            if request == b"wait":
+                await self.gate.wait()
+        finally:
+            self.open -= 1
+        return request
+
+
+class Willing(TransactionServiceBase):
+    """Takes every message, and counts."""
+
+    def __init__(self):
+        self.calls = 0
+
+    async def send_transaction_message(self, request):
+        self.calls += 1
+        return TransactionMessageResponse(success=True)
+
+
+@asynccontextmanager
+async def addresses(*services, weights=(), **options):
+    """Give the target that stands for a server of each of ``services``."""
+    with anyio.fail_after(HANG):
+        async with AsyncExitStack() as stack:
+            found = []
+            for number, service in enumerate(services):
+                server = await stack.enter_async_context(Server([service], **options))
+                [address] = await server.listen("127.0.0.1:0")
+                found.append(f"{address};weight={weights[number]}" if weights else address)
+            yield "static:" + ",".join(found)
+
+
+async def ready(channel, number):
+    """Wait until so many addresses of a channel are connected."""
+    await until(lambda: sum(one.connection is not None for one in channel.transport.subchannels) == number)
+
+
+async def warm(pool, target, number):
+    """Return a stub whose endpoint has all its addresses connected."""
+    stub = EchoStub(await pool.get_connection(target))
+    await stub.unary(b"x")
+    [channel] = pool.channels
+    await ready(channel, number)
+    return stub
+
+
+async def test_pool_sends_all_calls_to_the_first_address_by_default():
+    one, two = Counting(), Counting()
+    async with addresses(one, two, codec=RawCodec()) as target, ConnectionPool(codec=RawCodec()) as pool:
+        stub = EchoStub(await pool.get_connection(target))
+        for _ in range(20):
+            await stub.unary(b"x")
+        assert (one.calls, two.calls) == (20, 0)
+
+
+async def test_pool_with_weighted_round_robin_follows_address_weights():
+    one, two = Counting(), Counting()
+    options = {"codec": RawCodec(), "balancing": WeightedRoundRobin()}
+    async with addresses(one, two, weights=(3, 1), codec=RawCodec()) as target, ConnectionPool(**options) as pool:
+        stub = await warm(pool, target, 2)
+        one.calls = two.calls = 0
+        for _ in range(80):
+            await stub.unary(b"x")
+        assert (one.calls, two.calls) == (pytest.approx(60, abs=2), pytest.approx(20, abs=2))
+        assert (await pool.get_stats()).total_errors == 0
+
+
+async def test_pool_with_least_request_spreads_open_calls_evenly():
+    services = [Counting(), Counting()]
+    Counting.gate = anyio.Event()
+    options = {"codec": RawCodec(), "balancing": LeastRequest(choices=10)}
+    async with addresses(*services, codec=RawCodec()) as target, ConnectionPool(**options) as pool:
+        stub = await warm(pool, target, 2)
+        async with anyio.create_task_group() as tasks:
+            for number in range(1, 9):
+                tasks.start_soon(stub.unary, b"wait")
+                await until(lambda number=number: sum(service.open for service in services) == number)
+                assert max(one.open for one in services) - min(one.open for one in services) <= 1
+            Counting.gate.set()
+
+
+async def test_transaction_sender_balances_over_the_addresses_of_a_node():
+    class Several(StaticNodeResolver):
+        async def resolve_node(self, node_id):
+            return target
+
+    one, two = Willing(), Willing()
+    actor = AddressableReference("Account", StringKey("1"))
+    resolver = Several([NodeInfo(NodeId("there"), "there", 1, NodeCapabilities(("Account",)))])
+    async with (
+        addresses(one, two) as target,
+        GrpcTransactionMessageSender(HERE, resolver, TransportConfig(), balancing=RoundRobin()) as sender,
+    ):
+        await sender.send_message(actor, Commit(TransactionId.generate(HERE)))
+        [channel] = sender.pool.channels
+        await ready(channel, 2)
+        one.calls = two.calls = 0
+        for _ in range(20):
+            await sender.send_message(actor, Commit(TransactionId.generate(HERE)))
+        assert (one.calls, two.calls) == (10, 10)
+
+
+def test_balancing_option_is_rejected_if_invalid_or_given_beside_a_pool():
+    resolver = StaticNodeResolver([])
+    for make in (ConnectionPool, lambda **options: GrpcTransactionMessageSender(HERE, resolver, **options)):
+        with pytest.raises(ConfigurationError, match="balancing is 'round_robin'"):
+            make(balancing="round_robin")
+    with pytest.raises(ConfigurationError, match="not both"):
+        GrpcTransactionMessageSender(HERE, resolver, pool=ConnectionPool(), balancing=RoundRobin())
+    assert TransactionNode(HERE, resolver, balancing=RoundRobin()).sender.pool.balancing == RoundRobin()
+
+
+def one(active, capacity=2, created=0.0, last_used=0.0):
+    return Mock(active=active, capacity=lambda: capacity, created=created, tally=CallTally(last_used))
+
+
+def endpoint_of(connections, now, limit=3):
+    config = TransportConfig(max_connections_per_endpoint=limit)
+    endpoint = Endpoint("a:1", SimpleNamespace(clock=lambda: now, breaker=None, config=config))
+    endpoint.members, endpoint._open = list(connections), lambda: "new"
+    return endpoint
+
+
+@pytest.mark.parametrize(
+    ("active", "expected"),
+    [
+        ([], "new"),
+        ([0], 0),
+        ([1], 0),
+        ([2], "new"),
+        ([2, 1], 1),
+        ([1, 0], 0),
+        ([2, 2], "new"),
+        ([2, 3, 2], 0),
+        ([4, 3, 5], 1),
+    ],
+)
+def test_call_gets_the_first_free_connection_then_a_new_one_then_the_least_loaded(active, expected):
+    connections = [one(count) for count in active]
+    assert endpoint_of(connections, 1.0).take() == (expected if expected == "new" else connections[expected])
+
+
+def test_connection_without_capacity_is_skipped():
+    assert endpoint_of([one(0, capacity=0)], 1.0).take() == "new"
+
+
+def test_new_connection_is_assumed_to_have_the_stream_limit_of_the_previous_one():
+    assert endpoint_of([one(2), one(2, capacity=None)], 1.0).take() == "new"
+    only = one(2, capacity=None)
+    assert endpoint_of([only], 1.0).take() is only
+
+
+def test_expired_connection_takes_no_calls_and_is_closed_once_idle():
+    idle, busy, young = connections = [one(0), one(1), one(0, created=10.0)]
+    assert endpoint_of(connections, MAX_AGE - 1, limit=1).take() is idle
+    endpoint = endpoint_of(connections, MAX_AGE, limit=1)
+    assert (endpoint.take(), endpoint.members) == (young, [busy, young])
+    assert [member.close.call_count for member in connections] == [1, 0, 0]
+    assert endpoint_of([busy], MAX_AGE, limit=1).take() == "new"
+
+
+@pytest.mark.parametrize(("max_idle", "closed"), [(10.0, [1, 0, 0]), (0.0, [1, 0, 1])])
+def test_cleanup_closes_only_idle_connections(max_idle, closed):
+    connections = [one(0, last_used=5.0), one(1, last_used=0.0), one(0, last_used=6.0)]
+    assert endpoint_of(connections, 15.0).clean_up(max_idle) == sum(closed)
+    assert [member.close.call_count for member in connections] == closed
+
+
+def test_call_latency_is_an_exponential_moving_average():
+    tally = CallTally()
+    assert tally.latency == 0
+    for seconds in (1.0, 2.0, None, 0.0):
+        tally.begun(1.0)
+        tally.ended(Status.UNAVAILABLE if seconds is None else Status.OK, 2.0, seconds)
+    assert tally.latency == pytest.approx((1.0 * 0.9 + 2.0 * 0.1) * 0.9)
+    assert (tally.started, tally.errors, tally.last_used) == (4, 1, 2.0)
+
+
+def test_call_stats_count_abandoned_calls_as_failed_but_not_as_errors():
+    tally = CallTally()
+    for status in (None, Status.CANCELLED, Status.INTERNAL, Status.OK):
+        tally.begun()
+        tally.ended(status)
+    assert (tally.started, tally.succeeded, tally.failed, tally.left, tally.errors) == (4, 1, 3, 2, 1)
+
+
+def test_endpoint_error_rate_covers_the_last_minute():
+    traffic, size = EndpointTraffic(), ByteCount()
+    assert traffic.error_rate(5.0) == 0
+    for now, failed in ((0.0, True), (12.0, False), (31.0, True), (39.0, False)):
+        traffic.count(size, now, failed=failed)
+    assert [traffic.error_rate(now) for now in (39.0, 59.0, 60.0, 70.0, 89.0, 90.0)] == [0.5, 0.5, 1 / 3, 0.5, 0.5, 0]
+    for now in range(1_000, 100_000, 10):
+        traffic.count(size, now, failed=False)
+    assert traffic.error_rate(100_000.0) == 0

@@ -40,8 +40,7 @@ async def proxied(tls=None, **options):
 
 
 @pytest.mark.parametrize("glue", [False, True])
-async def test_a_channel_with_a_proxy(glue):
-    """All kinds of call go through the tunnel to a host that only the proxy knows."""
+async def test_all_call_types_work_through_an_http_connect_proxy(glue):
     async with proxied() as (_server, given):
         async with Channel("backend.test:50051", codec=RawCodec(), proxy=given.url_with("u:p")) as channel:
             stub = EchoStub(channel)
@@ -56,8 +55,7 @@ async def test_a_channel_with_a_proxy(glue):
         assert given.asked == ["backend.test:50051"]
 
 
-async def test_tls_through_a_proxy(site):
-    """TLS is spoken with the target, and its certificate is checked for the target's name."""
+async def test_tls_through_a_proxy_verifies_the_targets_host_name(site):
     async with proxied(tls=site.for_server()) as (_server, given):
         tls = site.for_client()
         for target in ("https://localhost:5", "localhost:5"):
@@ -71,8 +69,7 @@ async def test_tls_through_a_proxy(site):
 
 
 @pytest.mark.parametrize("name", ["grpc_proxy", "https_proxy", "HTTPS_PROXY"])
-async def test_the_environment(monkeypatch, name):
-    """The variables are looked at when the channel is made."""
+async def test_proxy_environment_variables_are_read_at_channel_construction(monkeypatch, name):
     async with proxied() as (_server, given):
         monkeypatch.setenv(name, given.url)
         channel = Channel("backend.test:50051", codec=RawCodec())
@@ -82,8 +79,7 @@ async def test_the_environment(monkeypatch, name):
         assert given.asked == ["backend.test:50051"]
 
 
-async def test_without_a_proxy(monkeypatch):
-    """None, an exception, a loopback address and a connector of one's own lead past the environment's."""
+async def test_environment_proxy_is_bypassed_for_loopback_no_proxy_and_connectors(monkeypatch):
     async with proxied() as (server, given):
         [target] = server._addresses
         monkeypatch.setenv("https_proxy", given.url)
@@ -102,8 +98,7 @@ async def test_without_a_proxy(monkeypatch):
         assert given.requests == []
 
 
-async def test_a_pool():
-    """All connections of a pool go through its proxy."""
+async def test_pool_connects_through_its_proxy():
     async with proxied() as (_, given):
         async with ConnectionPool(codec=RawCodec(), proxy=given.url) as pool:
             connection = await pool.get_connection("http://node1:50051")
@@ -111,8 +106,7 @@ async def test_a_pool():
         assert given.asked == ["node1:50051"]
 
 
-async def test_a_refusal(caplog):
-    """Calls fail with what the proxy said; credentials are in no text and no log."""
+async def test_proxy_rejection_is_reported_without_the_credentials(caplog):
     caplog.set_level(logging.DEBUG)
     async with proxied(answer=b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n") as (_server, given):
         async with Channel("backend.test:1", codec=RawCodec(), proxy=given.url_with(f"user:{SECRET}")) as channel:
@@ -126,8 +120,7 @@ async def test_a_refusal(caplog):
                 assert "dXNlcj" not in text
 
 
-async def test_a_proxy_that_recovers():
-    """The channel tries again after its backoff, through the proxy."""
+async def test_channel_reconnects_after_the_proxy_recovers():
     settings = ChannelSettings(backoff=BackoffPolicy(initial=0.01, maximum=0.01))
     async with proxied(answer=b"HTTP/1.1 502 Bad Gateway\r\n\r\n") as (_server, given):
         async with Channel("backend.test:1", codec=RawCodec(), proxy=given.url, settings=settings) as channel:
@@ -138,7 +131,7 @@ async def test_a_proxy_that_recovers():
             assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
 
 
-async def test_a_proxy_that_says_nothing():
+async def test_timeout_error_names_an_unresponsive_proxy():
     """The error names the proxy, because its time is shorter than that of the attempt."""
     told = ""
     async with proxied(answer=None) as (_server, given):
@@ -158,8 +151,7 @@ async def test_a_proxy_that_says_nothing():
         await until_begun(call, lambda: "proxy" in told, first=0.4)
 
 
-def test_wrong_settings(monkeypatch):
-    """They are refused when the channel is made."""
+def test_channel_rejects_non_http_proxies_and_proxied_unix_sockets(monkeypatch):
     with pytest.raises(ConfigurationError, match=r"proxy is 'https://\*\*\*@p'; only"):
         Channel("a:1", proxy="https://u:p@p")
     with pytest.raises(ConfigurationError, match="Unix socket"):

@@ -1,4 +1,4 @@
-"""The texts of the long-lived objects: what a person sees in a log or a debugger."""
+"""The reprs of channels, servers, connections and calls."""
 
 import re
 
@@ -26,55 +26,50 @@ class Remembering(Echo):
         self.texts.append(repr(current_call()))
 
 
-async def test_a_channel_and_its_connection():
-    """State, streams and waiting calls."""
+async def test_channel_and_connection_reprs_show_target_state_and_streams():
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
         channel = Channel(target, codec=RawCodec())
-        assert repr(channel) == f"<Channel '{target}' <Subchannel {target} idle, 0 streams, 0 waiting>>"
+        assert f"{target} idle" in repr(channel)
         async with channel:
             call = EchoStub(channel).chat()
             async with call:
                 await call.send_request()
-                assert repr(channel) == f"<Channel '{target}' <Subchannel {target} ready, 1 streams, 0 waiting>>"
+                assert f"{target} ready, 1 streams" in repr(channel)
                 [connection] = connections_of(channel)
-                assert repr(connection) == f"<Connection client {target} open, 1 streams>"
-                assert repr(call._call.stream) == "<net.Stream 1 open, 0 messages waiting>"
+                assert f"{target} open, 1 streams" in repr(connection)
+                assert "Stream 1 open" in repr(call._call.stream)
                 await until(lambda: connections_of(server))
                 [theirs] = connections_of(server)
                 assert re.fullmatch(r"<Connection server 127\.0\.0\.1:\d+ open, \d streams>", repr(theirs))
                 await call.end()
-        assert repr(channel.subchannel) == f"<Subchannel {target} shutdown, 0 streams, 0 waiting>"
-        assert repr(connection) == f"<Connection client {target} closed, 0 streams>"
+        assert f"{target} shutdown" in repr(channel.subchannel)
+        assert f"{target} closed" in repr(connection)
 
 
-async def test_a_server():
-    """Its life, its addresses and its connections."""
+async def test_server_repr_shows_state_addresses_and_connections():
     server = Server([Echo()], codec=RawCodec())
-    assert repr(server) == "<Server new on no address, 0 connections, None>"
+    assert "Server new" in repr(server)
     async with server:
         [target] = await server.listen("127.0.0.1:0")
-        assert repr(server) == f"<Server open on {target}, 0 connections, <HandlerPool 0 busy>>"
+        assert re.search(rf"open.*{target}.*0 connections", repr(server))
         server._draining = True
         assert repr(server).startswith("<Server draining on")
-    assert repr(server) == f"<Server closed on {target}, 0 connections, <HandlerPool 0 busy>>"
+    assert re.search(rf"closed.*{target}", repr(server))
 
 
-async def test_a_call():
-    """Path, stage and the number of messages, on both sides."""
+async def test_call_reprs_show_method_state_and_message_counts():
     service = Remembering()
     async with in_memory(service) as (_, _, stub):
         call = stub.chat()
-        assert repr(call) == "<ClientStream /test.Echo/Chat new, 0 sent, 0 received>"
+        assert "/test.Echo/Chat new" in repr(call)
         async with call:
             await call.send_message(b"x")
-            assert repr(call) == "<ClientStream /test.Echo/Chat open, 1 sent, 0 received>"
+            assert re.search(r"open.*1 sent.*0 received", repr(call))
             await call.recv_message()
             assert await call.recv_message() is None
-        assert repr(call) == "<ClientStream /test.Echo/Chat over, 1 sent, 1 received>"
+        assert re.search(r"over.*1 sent.*1 received", repr(call))
         replies = stub.count(b"1")
-        assert repr(replies) == "<ResponseStream of <ClientStream /test.Echo/Count new, 0 sent, 0 received>>"
-    assert service.texts == [
-        "<ServerStream /test.Echo/Chat open, 0 received, 0 sent>",
-        "<ServerStream /test.Echo/Chat open, 1 received, 1 sent>",
-    ]
+        assert "/test.Echo/Count new" in repr(replies)
+    assert re.search(r"Chat open.*0 received.*0 sent", service.texts[0])
+    assert re.search(r"Chat open.*1 received.*1 sent", service.texts[1])

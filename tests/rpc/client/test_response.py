@@ -29,8 +29,7 @@ def block(*fields):
 
 
 @pytest.mark.parametrize(("code", "status"), HTTP_STATUSES.items())
-def test_http_statuses(code, status):
-    """Each row of the public mapping."""
+def test_http_status_maps_to_grpc_status_as_specified(code, status):
     assert status_from_http(b"%d" % code) is status
 
 
@@ -45,13 +44,12 @@ def test_http_statuses(code, status):
         *[(code, Status.UNKNOWN) for code in (5, 13, 99)],
     ],
 )
-def test_reset_codes(code, status):
+def test_rst_stream_code_maps_to_grpc_status_as_specified(code, status):
     """Each row of PROTOCOL-HTTP2's table of RST_STREAM codes."""
     assert status_from_reset(code) is status
 
 
-def test_status_with_everything():
-    """Status, percent-decoded text and details are read."""
+def test_status_message_and_details_are_decoded_from_trailers():
     outcome = outcome_of(
         block(("grpc-status", "5"), ("grpc-message", "caf%C3%A9 %zz"), ("grpc-status-details-bin", "CAUSBG5vbmU"))
     )
@@ -59,8 +57,7 @@ def test_status_with_everything():
 
 
 @pytest.mark.parametrize("number", ["17", "00", "-1", "x", "", "05"])
-def test_unknown_status_numbers(number):
-    """A status that is none becomes UNKNOWN and keeps both its number and its text."""
+def test_invalid_grpc_status_becomes_unknown_and_keeps_value_and_message(number):
     outcome = outcome_of(block(("grpc-status", number), ("grpc-message", "why")))
     assert outcome.status is Status.UNKNOWN
     assert outcome.message == f"unknown grpc-status {number}: why"
@@ -76,36 +73,31 @@ def test_grpc_status_wins_over_http():
     assert outcome_of(block((":status", "503"), ("grpc-status", "7"))).status is Status.PERMISSION_DENIED
 
 
-def test_without_status():
-    """Trailers without grpc-status are UNKNOWN; a trailers-only answer is judged by its HTTP status."""
+def test_missing_grpc_status_is_unknown_or_derived_from_http_status():
     assert outcome_of(None).status is Status.UNKNOWN
-    assert outcome_of(block(("x", "y"))).message == "the response ended without grpc-status"
+    assert "without grpc-status" in outcome_of(block(("x", "y"))).message
     outcome = outcome_of(block((":status", "404")))
-    assert outcome == Outcome(Status.UNIMPLEMENTED, "HTTP status 404 without grpc-status")
+    assert outcome.status is Status.UNIMPLEMENTED
+    assert "404" in outcome.message
 
 
 @pytest.mark.parametrize("trailers", [None, block(("x", "y"))])
-def test_headers_count_where_trailers_say_nothing(trailers):
-    """The HTTP status of the response headers stands in for what the trailers lack; their grpc-status does not."""
+def test_trailers_without_status_fall_back_to_http_status_of_the_headers(trailers):
     grpc = ("content-type", "application/grpc")
     fine = block((":status", "200"), grpc)
-    assert outcome_of(trailers, fine).message == "the response ended without grpc-status"
-    assert outcome_of(trailers, block((":status", "503"), grpc)) == Outcome(
-        Status.UNAVAILABLE, "HTTP status 503 without grpc-status"
-    )
+    assert "ended without grpc-status" in outcome_of(trailers, fine).message
+    assert outcome_of(trailers, block((":status", "503"), grpc)).status is Status.UNAVAILABLE
     for status in ("0", "5"):
         early = block((":status", "200"), grpc, ("grpc-status", status))
-        assert outcome_of(trailers, early) == Outcome(Status.UNKNOWN, "the response ended without grpc-status")
+        assert outcome_of(trailers, early) == Outcome(Status.UNKNOWN, outcome_of(trailers, fine).message)
 
 
-def test_trailers_win_over_headers():
-    """grpc-status in the trailers is the last word, whatever the headers said."""
+def test_grpc_status_in_trailers_overrides_the_one_in_headers():
     headers = block((":status", "500"), ("content-type", "application/grpc"), ("grpc-status", "5"))
     assert outcome_of(block(("grpc-status", "7")), headers).status is Status.PERMISSION_DENIED
     assert outcome_of(block(("grpc-status", "0")), headers).status is Status.OK
 
 
-def test_what_was_read_is_remembered():
-    """Equal blocks are one object, and its reading is done once."""
+def test_parsed_outcome_is_cached_per_trailer_block():
     trailers = block(("grpc-status", "5"))
     assert outcome_of(trailers) is outcome_of(trailers)

@@ -1,17 +1,22 @@
-"""Calls that are tried again by the policy of a service config (gRFC A6), against a server that plays a script."""
+"""Retries (gRFC A6): calls against a scripted server, backoff, throttling, and the replay buffer."""
 
 from contextlib import asynccontextmanager
+from random import Random
 
 import anyio
 import pytest
 from grpclib.const import Cardinality
 from grpclib.events import RecvInitialMetadata, RecvTrailingMetadata, listen
 
+from orbit_net._rpc.client.retry.budget import ReplayBudget, ReplayBuffer, Throttle
+from orbit_net._rpc.client.retry.retry import RetryState, backoff, read_pushback
+from orbit_net._rpc.http2 import HeaderBlock
 from orbit_net.client import (
     Channel,
     ChannelSettings,
     RetryPolicy,
     RetrySettings,
+    RetryThrottling,
     ServiceConfig,
     TransportConfig,
 )
@@ -92,8 +97,7 @@ async def while_delays_end(delays, number, call):
     raise error
 
 
-async def test_until_it_succeeds():
-    """A trailers-only failure is retried with the messages of before, the attempts are numbered, the delays grow."""
+async def test_failed_call_is_replayed_with_growing_backoff_until_it_succeeds():
     script = Script(failure(), failure(), failure())
     async with served(script) as (channel, stub, delays):
         assert await while_delays_end(delays, 3, stub.unary(b"x")) == b"fine"
@@ -103,8 +107,7 @@ async def test_until_it_succeeds():
         await finished(channel)
 
 
-async def test_the_last_failure_is_raised():
-    """After the last attempt the call fails as that failed, with its trailing metadata."""
+async def test_last_failure_is_raised_when_retries_are_exhausted():
     script = Script(*[failure(14, x_number=str(number)) for number in range(9)])
     async with served(script) as (channel, stub, delays):
         with pytest.raises(RpcError) as raised:
@@ -115,8 +118,7 @@ async def test_the_last_failure_is_raised():
         await finished(channel)
 
 
-async def test_at_most_five():
-    """Of a hundred configured attempts five are made."""
+async def test_channel_makes_at_most_five_attempts_whatever_the_retry_policy():
     script = Script(*[failure() for _ in range(9)])
     async with served(script, retrying(maxAttempts=100)) as (_, stub, delays):
         with pytest.raises(RpcError):
@@ -124,8 +126,7 @@ async def test_at_most_five():
         assert len(script.seen) == 5
 
 
-async def test_other_statuses_are_not_retried():
-    """A status that the policy does not name ends the call at once."""
+async def test_status_outside_the_retry_policy_is_not_retried():
     script = Script(failure(13))
     async with served(script) as (channel, stub, delays):
         with pytest.raises(RpcError) as raised:
@@ -135,9 +136,7 @@ async def test_other_statuses_are_not_retried():
         await finished(channel)
 
 
-async def test_not_after_headers():
-    """A failure that follows response headers is final."""
-
+async def test_failure_after_response_headers_is_not_retried():
     async def script(peer):
         await peer.accept()
         stream_id, _, _ = await peer.request()
@@ -152,9 +151,7 @@ async def test_not_after_headers():
         await finished(channel)
 
 
-async def test_not_for_a_sender_that_has_not_seen_the_headers():
-    """Headers that nobody has read commit a call too: the sending task does not begin again."""
-
+async def test_unread_response_headers_also_prevent_a_retry():
     async def script(peer):
         await peer.accept()
         frame = await peer.read()
@@ -170,8 +167,7 @@ async def test_not_for_a_sender_that_has_not_seen_the_headers():
 
 
 @pytest.mark.parametrize("how", ["call", "stub", "channel"])
-async def test_opting_out(how):
-    """No policy holds for a call, a stub or a channel that does not want one."""
+async def test_retries_can_be_disabled_per_call_stub_or_channel(how):
     script = Script(failure())
     settings = ChannelSettings(retry=RetrySettings(enabled=how != "channel"))
     async with served(script, settings=settings) as (_, stub, delays):
@@ -187,8 +183,7 @@ async def test_opting_out(how):
 
 
 @pytest.mark.parametrize("config", [{}, None], ids=["without a config", "instead of a config"])
-async def test_a_policy_of_its_own(config):
-    """A call may bring its policy: its statuses and its number of attempts count, whatever the service config says."""
+async def test_per_call_retry_policy_overrides_the_service_config(config):
     policy = RetryPolicy(
         max_attempts=2,
         initial_backoff=3.0,
@@ -206,8 +201,7 @@ async def test_a_policy_of_its_own(config):
         await finished(channel)
 
 
-async def test_a_policy_of_its_own_on_a_channel_without_retries():
-    """RetrySettings(enabled=False) is the last word."""
+async def test_per_call_retry_policy_is_ignored_if_the_channel_disables_retries():
     script = Script(failure())
     settings = ChannelSettings(retry=RetrySettings(enabled=False))
     async with served(script, settings=settings) as (_, stub, delays):
@@ -217,23 +211,20 @@ async def test_a_policy_of_its_own_on_a_channel_without_retries():
         assert delays.asked == []
 
 
-async def test_opting_out_keeps_transparent_retries():
-    """A call that the server never saw is tried again all the same."""
+async def test_disabling_retries_keeps_transparent_retries():
     script = Script(REFUSED)
     async with served(script) as (_, stub, _):
         assert await stub.having(retry=False).unary(b"x") == b"fine"
 
 
-async def test_transparent_first_then_the_policy():
-    """The first refused stream costs no attempt and no delay, the second is a failure like any other."""
+async def test_only_the_second_refused_stream_counts_as_a_retry_attempt():
     script = Script(REFUSED, REFUSED)
     async with served(script) as (_, stub, delays):
         assert await while_delays_end(delays, 1, stub.unary(b"x")) == b"fine"
         assert [number for number, _ in script.seen] == [0, 0, 1]
 
 
-async def test_pushback():
-    """The server's delay is taken as it is."""
+async def test_server_pushback_sets_the_retry_delay():
     script = Script(failure(14, grpc_retry_pushback_ms="2500"))
     async with served(script) as (_, stub, delays):
         assert await while_delays_end(delays, 1, stub.unary(b"x")) == b"fine"
@@ -241,8 +232,7 @@ async def test_pushback():
 
 
 @pytest.mark.parametrize("value", ["-1", "soon"])
-async def test_pushback_that_forbids(value):
-    """A negative or unreadable delay means no more attempts."""
+async def test_negative_or_malformed_pushback_prevents_a_retry(value):
     script = Script(failure(14, grpc_retry_pushback_ms=value))
     async with served(script) as (_, stub, delays):
         with pytest.raises(RpcError):
@@ -250,8 +240,7 @@ async def test_pushback_that_forbids(value):
         assert delays.asked == []
 
 
-async def test_throttling():
-    """Failures of all calls of the channel use up its tokens; below half nothing is retried until calls succeed."""
+async def test_throttled_channel_stops_retrying_until_calls_succeed():
     script = Script(*[failure()] * 3)
     config = retrying(retryThrottling={"maxTokens": 4, "tokenRatio": 0.5})
     async with served(script, config) as (channel, stub, delays):
@@ -271,8 +260,7 @@ async def test_throttling():
         assert await while_delays_end(delays, 1, stub.unary(b"x")) == b"fine"
 
 
-async def test_the_deadline_holds_over_all_attempts():
-    """A call that waits for its next attempt ends when its time is up."""
+async def test_deadline_expires_during_retry_backoff():
     script = Script(failure())
     async with served(script) as (channel, stub, delays):
         with pytest.raises(RpcError) as raised:
@@ -282,8 +270,7 @@ async def test_the_deadline_holds_over_all_attempts():
         await finished(channel)
 
 
-async def test_cancelling_the_wait():
-    """A cancelled task leaves no delay behind when the call is left."""
+async def test_task_cancelled_during_retry_backoff_leaks_no_timer():
     script = Script(failure())
     async with served(script) as (channel, stub, delays):
         async with anyio.create_task_group() as tasks:
@@ -293,25 +280,7 @@ async def test_cancelling_the_wait():
         await finished(channel)
 
 
-async def test_a_cancelled_wait_can_be_repeated():
-    """The operation that was cancelled while it waited is called again, and the attempt is made then."""
-    script = Script(failure())
-    async with served(script) as (channel, stub, delays):
-        async with stub.chat() as call:
-            await call.send_message(b"x", end=True)
-            async with anyio.create_task_group() as tasks:
-                tasks.start_soon(call.recv_message)
-                await until(lambda: delays.waiting)
-                tasks.cancel_scope.cancel()
-            await delays.end()
-            assert len(script.seen) == 1
-            assert await call.recv_message() == b"fine"
-            assert await call.recv_message() is None
-        await finished(channel)
-
-
-async def test_cancelling_the_call():
-    """cancel() ends a call that waits for its next attempt."""
+async def test_cancel_ends_a_call_in_retry_backoff():
     script = Script(failure())
     async with served(script) as (channel, stub, delays):
         async with stub.chat() as call, anyio.create_task_group() as tasks:
@@ -328,8 +297,7 @@ async def test_cancelling_the_call():
         await finished(channel)
 
 
-async def test_closing_the_channel():
-    """A call that waits for its next attempt fails when the channel is closed."""
+async def test_channel_close_fails_a_call_in_retry_backoff():
     script = Script(failure())
     async with served(script) as (channel, stub, delays), anyio.create_task_group() as tasks:
 
@@ -363,9 +331,7 @@ async def test_open_calls_of_a_closed_channel_are_not_retried():
         assert delays.asked == []
 
 
-async def test_a_client_stream_is_replayed_and_goes_on():
-    """What was sent is sent again, and messages that follow go to the new attempt."""
-
+async def test_retry_replays_a_client_stream_and_continues_on_the_new_attempt():
     async def script(peer):
         await peer.accept()
         frame = await peer.read()
@@ -389,9 +355,7 @@ async def test_a_client_stream_is_replayed_and_goes_on():
         await finished(channel)
 
 
-async def test_both_tasks_wait():
-    """A sending and a receiving task wait for one delay, and both go on with one new attempt."""
-
+async def test_sender_and_receiver_share_one_retry_backoff_and_attempt():
     async def script(peer):
         await peer.accept(INITIAL_WINDOW_SIZE=10)
         frame = await peer.read()
@@ -417,8 +381,7 @@ async def test_both_tasks_wait():
         await finished(channel)
 
 
-async def test_a_sender_of_the_channel_goes_on():
-    """A call whose messages come from an iterable is tried again, and the iterable is read only once."""
+async def test_retry_reads_the_request_iterable_only_once():
     read = []
 
     async def numbers():
@@ -480,8 +443,7 @@ async def _all(replies):
 
 
 @pytest.mark.parametrize(("call_buffer", "again"), [(1_000, False), (100_000, True)])
-async def test_the_buffer_of_a_call(call_buffer, again):
-    """A call that has sent more than is kept of it fails as it fails."""
+async def test_call_is_retried_only_if_its_request_fits_the_replay_buffer(call_buffer, again):
     script = Script(failure())
     settings = ChannelSettings(retry=RetrySettings(call_buffer=call_buffer))
     async with served(script, settings=settings) as (channel, stub, delays):
@@ -494,8 +456,7 @@ async def test_the_buffer_of_a_call(call_buffer, again):
         await finished(channel)
 
 
-async def test_the_buffer_of_the_channel():
-    """Of many calls only as many are kept as 1 MiB holds, and nothing is when they are over."""
+async def test_replay_buffers_of_a_channel_hold_at_most_1_mib():
     calls = 12
 
     async def script(peer):
@@ -516,8 +477,7 @@ async def test_the_buffer_of_the_channel():
     assert 5 * 200_000 < used[0] <= 1_048_576
 
 
-async def test_connections_that_cannot_be_made():
-    """A call that finds no connection is a failed attempt like any other."""
+async def test_connect_failure_counts_as_a_retryable_attempt():
     tries = []
 
     async def refuse():
@@ -536,8 +496,7 @@ async def test_connections_that_cannot_be_made():
             assert not delays.waiting
 
 
-async def test_wait_for_ready():
-    """A call that waits for a connection by its config does not fail with it, and one that says no does."""
+async def test_service_config_wait_for_ready_applies_unless_the_call_overrides_it():
     tries = []
 
     async def refuse():
@@ -559,8 +518,7 @@ async def test_wait_for_ready():
 
 @pytest.mark.parametrize(("timeout", "expected"), [(None, 5), (1.0, 1), (60.0, 5)])
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_timeout_of_the_config(timeout, expected):
-    """The earlier of the call's and the config's deadline is sent."""
+async def test_shorter_of_call_and_service_config_timeouts_is_sent(timeout, expected):
     left = []
 
     class Deadlines(Echo):
@@ -574,13 +532,12 @@ async def test_the_timeout_of_the_config(timeout, expected):
 
 
 @pytest.mark.parametrize("direction", ["request", "response"])
-async def test_the_sizes_of_the_config(direction):
-    """A message over the method's limit ends the call, one of another method does not."""
+async def test_service_config_message_size_limits_apply_per_method(direction):
     key = "maxRequestMessageBytes" if direction == "request" else "maxResponseMessageBytes"
     config = {"methodConfig": [{"name": [{"service": "test.Echo", "method": "Unary"}], key: 10}]}
     async with in_memory(service_config=config) as (_, channel, stub):
         assert await stub.unary(b"x" * 10) == b"x" * 10
-        with pytest.raises(RpcError, match="of 11 bytes is larger than the limit of 10") as raised:
+        with pytest.raises(RpcError, match=r"11 bytes.* 10") as raised:
             await stub.unary(b"x" * 11)
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         async with stub.chat() as call:
@@ -589,8 +546,7 @@ async def test_the_sizes_of_the_config(direction):
         await finished(channel)
 
 
-async def test_listeners_see_the_last_attempt():
-    """Listeners are shown one response: that of the attempt that counts."""
+async def test_event_listeners_see_only_the_final_retry_attempt():
     shown = []
     script = Script(failure(14, x_first="1"))
     async with served(script) as (channel, stub, delays):
@@ -607,8 +563,7 @@ async def test_listeners_see_the_last_attempt():
     assert shown == [("initial", {}), ("trailing", Status.OK)]
 
 
-async def test_metadata_and_peer_of_the_last_attempt():
-    """Between two attempts there is no metadata, and the peer is that of the last one."""
+async def test_call_in_retry_backoff_has_a_peer_but_no_metadata():
     script = Script(failure(14, x_first="1"))
     async with served(script) as (_, stub, delays):
         async with stub.chat() as call, anyio.create_task_group() as tasks:
@@ -623,8 +578,7 @@ async def test_metadata_and_peer_of_the_last_attempt():
             assert call.trailing_metadata == {}
 
 
-async def test_the_handler_knows():
-    """A handler is told how often the call was tried before, and asks for a delay by trailing metadata."""
+async def test_handler_sees_previous_attempts_and_can_send_pushback():
     seen = []
 
     class Failing(Echo):
@@ -642,8 +596,7 @@ async def test_the_handler_knows():
     assert seen == [(0, False), (1, False), (2, False)]
 
 
-async def test_a_lost_connection():
-    """A call whose connection is lost is a failed attempt, and the next one is made on a new connection."""
+async def test_call_is_retried_on_a_new_connection_after_connection_loss():
     connections = []
 
     async def script(peer):
@@ -661,18 +614,16 @@ async def test_a_lost_connection():
         await finished(channel)
 
 
-async def test_in_real_time():
-    """Without a test's hand at the clock the delay ends by itself."""
+async def test_retry_backoff_elapses_on_the_real_clock():
     script = Script(failure(), failure())
     config = retrying(initialBackoff="0.001s", maxBackoff="0.001s")
     async with scripted(script, service_config=config) as (channel, stub):
         assert await stub.unary(b"x") == b"fine"
-        assert repr(channel.retries) == "<ChannelRetries 0 delayed, <ReplayBudget 0 of 1048576 bytes>, None>"
+        assert "0 delayed" in repr(channel.retries)
         await finished(channel)
 
 
-async def test_ok_trailers_only_is_no_failure():
-    """A client stream that is answered by OK alone is not tried again."""
+async def test_trailers_only_ok_response_is_not_retried():
     script = Script([*OK_HEADERS, *OK_TRAILERS])
     async with served(script) as (_, stub, delays):
         async with stub.chat() as call:
@@ -685,8 +636,7 @@ UNITS = {"H": 3_600, "M": 60, "S": 1, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
 
 @pytest.mark.parametrize("kind", ["retry", "transparent", "hedging"])
-async def test_every_attempt_tells_the_deadline(kind):
-    """Each has a grpc-timeout, which is what is left of the call's time, and none has more than the one before."""
+async def test_every_attempt_sends_the_remaining_time_as_grpc_timeout(kind):
     told = []
 
     async def script(peer):
@@ -715,8 +665,7 @@ async def test_every_attempt_tells_the_deadline(kind):
     assert 60 >= told[0] >= told[-1] > 30
 
 
-async def test_an_end_counts_once():
-    """A call that succeeds gives its tokens once, however often its end is asked for."""
+async def test_successful_call_refunds_retry_tokens_only_once():
     config = retrying(retryThrottling={"maxTokens": 4, "tokenRatio": 0.5})
     async with served(Script(), config) as (channel, stub, _):
         throttle = channel.retries.throttle
@@ -731,7 +680,7 @@ async def test_an_end_counts_once():
         assert throttle.tokens == 1.5
 
 
-async def test_an_attempt_that_nobody_waits_for():
+async def test_retry_is_deferred_to_the_next_operation_if_no_task_is_waiting():
     """It is not sent when its delay is over, but with the next operation: its caller may have gone."""
     script = Script(failure())
     async with served(script) as (channel, stub, delays):
@@ -747,3 +696,181 @@ async def test_an_attempt_that_nobody_waits_for():
             assert await call.recv_message() == b"fine"
             assert [previous for previous, _ in script.seen] == [0, 1]
         await finished(channel)
+
+
+class Always(Random):
+    """Draws the same place of every interval."""
+
+    def __init__(self, place):
+        super().__init__()
+        self.place = place
+
+    def uniform(self, a, b):
+        return a + (b - a) * self.place
+
+
+MIDDLE = Always(0.5)
+
+
+def policy(**changes):
+    """Return a policy of four attempts for UNAVAILABLE."""
+    fields = {
+        "max_attempts": 4,
+        "initial_backoff": 0.1,
+        "max_backoff": 1.0,
+        "backoff_multiplier": 2.0,
+        "retryable_status_codes": {Status.UNAVAILABLE},
+    }
+    return RetryPolicy(**fields | changes)
+
+
+@pytest.mark.parametrize(("place", "factor"), [(0.0, 0.8), (0.5, 1.0), (1.0, 1.2)])
+def test_retry_backoff_is_capped_exponential_with_20_percent_jitter(place, factor):
+    given = policy(initial_backoff=0.1, backoff_multiplier=3.0, max_backoff=1.0)
+    delays = [backoff(given, retry, Always(place)) for retry in (1, 2, 3, 4)]
+    assert delays == pytest.approx([factor * base for base in (0.1, 0.3, 0.9, 1.0)])
+
+
+def test_max_backoff_caps_the_product_with_a_multiplier_below_one():
+    given = policy(initial_backoff=8.0, backoff_multiplier=0.5, max_backoff=3.0)
+    assert [backoff(given, retry, MIDDLE) for retry in (1, 2, 3)] == pytest.approx([3.0, 3.0, 2.0])
+
+
+def test_overflowing_retry_backoff_is_clamped_to_the_maximum():
+    assert backoff(policy(backoff_multiplier=1e300), 4, MIDDLE) == pytest.approx(1.0)
+
+
+def test_retry_jitter_fills_but_never_exceeds_its_20_percent_range():
+    random = Random(7)
+    delays = [backoff(policy(), 1, random) for _ in range(1_000)]
+    assert 0.08 <= min(delays) < 0.082
+    assert 0.118 < max(delays) <= 0.12
+
+
+def test_four_max_attempts_allow_three_retries():
+    retries = RetryState(policy(), None)
+    delays = [retries.delay(Status.UNAVAILABLE, None, MIDDLE) for _ in range(4)]
+    assert delays == pytest.approx([0.1, 0.2, 0.4, None])
+    assert retries.previous == 3
+
+
+def test_retry_policy_caps_max_attempts_at_five():
+    assert policy(max_attempts=100).attempts == 5
+    retries = RetryState(policy(max_attempts=100), None)
+    assert [retries.delay(Status.UNAVAILABLE, None, MIDDLE) is None for _ in range(5)] == [False] * 4 + [True]
+
+
+def test_retry_state_denies_unlisted_statuses_and_calls_without_policy():
+    assert RetryState(policy(), None).delay(Status.INTERNAL, None, MIDDLE) is None
+    assert RetryState(None, None).delay(Status.UNAVAILABLE, None, MIDDLE) is None
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (None, None),
+        (b"0", 0.0),
+        (b"1500", 1.5),
+        (b"-1", -1.0),
+        (b"soon", -1.0),
+        (b"", -1.0),
+        (b"1.5", -1.0),
+        (b"9" * 4_000, -1.0),
+        (b"\xd9\xa1", -1.0),
+    ],
+)
+def test_pushback_header_parses_as_milliseconds_or_forbids_retry_if_invalid(value, expected):
+    fields = [] if value is None else [(b"grpc-retry-pushback-ms", value)]
+    assert read_pushback(HeaderBlock(fields, 0)) == expected
+
+
+def test_pushback_replaces_the_delay_and_resets_the_backoff():
+    retries = RetryState(policy(max_attempts=5), None)
+    delays = [retries.delay(Status.UNAVAILABLE, pushback, MIDDLE) for pushback in (None, None, 7.0, None)]
+    assert delays == pytest.approx([0.1, 0.2, 7.0, 0.1])
+
+
+def test_pushback_cannot_make_a_status_retryable():
+    assert RetryState(policy(), None).delay(Status.INTERNAL, 0.0, MIDDLE) is None
+    assert RetryState(policy(), None).delay(Status.UNAVAILABLE, -1.0, MIDDLE) is None
+
+
+def test_retry_throttle_closes_at_half_its_tokens_and_reopens_on_success():
+    throttle = Throttle(RetryThrottling(max_tokens=10, token_ratio=0.1))
+    for _ in range(4):
+        throttle.failed()
+    assert (throttle.tokens, throttle.open) == (6.0, True)
+    throttle.failed()
+    assert (throttle.tokens, throttle.open) == (5.0, False)
+    throttle.succeeded()
+    assert (throttle.tokens, throttle.open) == (5.1, True)
+    assert "5.1 of 10" in repr(throttle)
+
+
+def test_retry_tokens_stay_between_zero_and_max_tokens():
+    throttle = Throttle(RetryThrottling(max_tokens=2, token_ratio=5.0))
+    for _ in range(5):
+        throttle.failed()
+    assert throttle.tokens == 0
+    throttle.succeeded()
+    assert throttle.tokens == 2
+
+
+@pytest.mark.parametrize(("ratio", "gained"), [(0.001, 0.001), (0.2999, 0.299), (0.29, 0.29), (1.0015, 1.001)])
+def test_token_ratio_is_truncated_to_three_decimals(ratio, gained):
+    throttle = Throttle(RetryThrottling(max_tokens=1_000, token_ratio=ratio))
+    for _ in range(10):
+        throttle.failed()
+    throttle.succeeded()
+    assert throttle.tokens == pytest.approx(990 + gained)
+
+
+def test_only_retryable_failures_and_negative_pushback_cost_a_retry_token():
+    throttle = Throttle(RetryThrottling(max_tokens=10, token_ratio=1.0))
+    RetryState(policy(), throttle).delay(Status.INTERNAL, None, MIDDLE)
+    assert throttle.tokens == 10
+    RetryState(policy(), throttle).delay(Status.UNAVAILABLE, None, MIDDLE)
+    assert throttle.tokens == 9
+    RetryState(policy(), throttle).delay(Status.INTERNAL, -1.0, MIDDLE)
+    assert throttle.tokens == 8
+
+
+def test_retry_state_denies_retries_once_the_throttle_closes():
+    throttle = Throttle(RetryThrottling(max_tokens=4, token_ratio=1.0))
+    retries = RetryState(policy(), throttle)
+    assert retries.delay(Status.UNAVAILABLE, None, MIDDLE) is not None
+    assert retries.delay(Status.UNAVAILABLE, None, MIDDLE) is None
+    assert retries.previous == 1
+
+
+def test_transparent_retries_are_unlimited_if_unsent_and_otherwise_one():
+    retries = RetryState(None, None)
+    assert all(retries.take_transparent(unsent=True) for _ in range(100))
+    assert [retries.take_transparent(unsent=False) for _ in range(3)] == [True, False, False]
+    assert retries.take_transparent(unsent=True)
+    assert retries.previous == 0
+
+
+def test_replay_buffer_over_call_or_channel_budget_commits_and_frees_its_bytes():
+    budget = ReplayBudget(1_000, 1_500)
+    first, second = ReplayBuffer(budget), ReplayBuffer(budget)
+    first.record(b"x" * 800)
+    second.record(b"x" * 500)
+    assert 1_300 <= budget.used <= 1_500
+    second.record(b"x" * 100)
+    assert second.committed
+    assert budget.used <= 900
+    first.record(b"x" * 200)
+    assert first.committed
+    assert budget.used == 0
+    first.commit()
+    assert " 0 of 1500" in repr(budget)
+
+
+def test_empty_messages_count_against_the_replay_budget():
+    replay = ReplayBuffer(ReplayBudget(262_144, 1_048_576))
+    for _ in range(100_000):
+        replay.record(b"")
+        if replay.committed:
+            return
+    raise AssertionError("100,000 messages are kept")

@@ -55,7 +55,7 @@ async def one_connection(server, channel):
     return ours, theirs
 
 
-async def test_requests_that_nobody_reads():
+async def test_unread_requests_do_not_exhaust_the_connection_window():
     """20,000 unary calls whose handlers do not read their request, on one connection, do not stall.
 
     grpclib's handlers that leave a request unread leak the connection's window and stop it after some 13,000 calls.
@@ -101,8 +101,7 @@ class Whimsical(Echo):
             await stream.send_message(request)
 
 
-async def test_calls_that_are_cancelled_at_random():
-    """10,000 calls of all kinds, most of them cancelled at some moment: no stream, timer, task or byte is left."""
+async def test_thousands_of_randomly_cancelled_calls_leak_nothing():
     seed = 20_240_229
     print(f"seed {seed}")
     random = Random(seed)

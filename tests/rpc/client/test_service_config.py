@@ -1,4 +1,4 @@
-"""The service config in both forms, and what is said about a wrong one."""
+"""Parsing and validation of the service config, as JSON and as Python objects."""
 
 import json
 
@@ -25,8 +25,7 @@ POLICY = RetryPolicy(
 )
 
 
-def test_everything():
-    """Every key is read, from text as from a mapping."""
+def test_every_service_config_key_is_parsed_from_text_or_mapping():
     config = {
         "loadBalancingConfig": [{"grpclb": {}}, {"pick_first": {}}],
         "methodConfig": [
@@ -64,8 +63,7 @@ def test_everything():
     assert ServiceConfig.from_json("{}") == ServiceConfig()
 
 
-def test_a_hedging_policy():
-    """The delay and the statuses may be left out: all attempts are sent together then, and any failure is fatal."""
+def test_hedging_policy_is_parsed_with_optional_delay_and_status_codes():
     whole = {"maxAttempts": "3", "hedgingDelay": "0.5s", "nonFatalStatusCodes": ["unavailable", 4]}
     config = ServiceConfig.from_json(
         {"methodConfig": [{"hedgingPolicy": whole}, {"name": [], "hedgingPolicy": {"maxAttempts": 9}}]}
@@ -89,13 +87,12 @@ def test_a_hedging_policy():
         ({"nonFatalStatusCodes": "UNAVAILABLE"}, "nonFatalStatusCodes is 'UNAVAILABLE'; it must be a list"),
     ],
 )
-def test_a_wrong_hedging_policy(change, text):
-    """Each field of a hedging policy is checked, and its place is told."""
+def test_invalid_hedging_policy_is_rejected_with_its_json_path(change, text):
     with pytest.raises(ConfigurationError, match=rf"methodConfig\[0\]\.hedgingPolicy.*{text}"):
         ServiceConfig.from_json({"methodConfig": [{"hedgingPolicy": {"maxAttempts": 2} | change}]})
 
 
-def test_both_policies():
+def test_hedging_is_rejected_with_a_retry_policy_or_a_negative_delay():
     """A method is retried or hedged (gRFC A6)."""
     with pytest.raises(ConfigurationError, match="one of them"):
         MethodConfig(retry=POLICY, hedging=HedgingPolicy(max_attempts=2))
@@ -103,8 +100,7 @@ def test_both_policies():
         HedgingPolicy(max_attempts=2, hedging_delay=-1)
 
 
-def test_precedence():
-    """The method's own entry wins, then its service's, then the default; without one there is none."""
+def test_method_config_overrides_service_entry_which_overrides_default():
     config = ServiceConfig.from_json(
         {
             "methodConfig": [
@@ -146,8 +142,7 @@ def test_precedence():
         ({"loadBalancingPolicy": "WEIRD"}, r"\['weird'\]; it must be at least one of pick_first"),
     ],
 )
-def test_a_wrong_config(config, text):
-    """The error names the path, the value and what is allowed; the channel refuses it before any I/O."""
+def test_invalid_service_config_is_rejected_with_its_json_path(config, text):
     with pytest.raises(ConfigurationError, match=text):
         ServiceConfig.from_json(config)
     with pytest.raises(ConfigurationError, match=text):
@@ -169,8 +164,7 @@ def test_a_wrong_config(config, text):
         ({"retryableStatusCodes": [99]}, r"retryableStatusCodes\[0\] is 99"),
     ],
 )
-def test_a_wrong_retry_policy(change, text):
-    """Each field of a retry policy is checked, and its place is told."""
+def test_invalid_retry_policy_is_rejected_with_its_json_path(change, text):
     with pytest.raises(ConfigurationError, match=rf"methodConfig\[1\]\.retryPolicy.*{text}"):
         ServiceConfig.from_json({"methodConfig": [{}, {"retryPolicy": RETRY | change}]})
 
@@ -191,14 +185,13 @@ def test_a_wrong_retry_policy(change, text):
         {"max_response_message": True},
     ],
 )
-def test_a_wrong_method_config(fields):
-    """The Python form is checked too."""
+def test_invalid_method_config_field_is_rejected_by_name(fields):
     [name] = fields
     with pytest.raises(ConfigurationError, match=rf"MethodConfig\.{name} is "):
         MethodConfig(**fields)
 
 
-def test_edge_values_of_grfc_a6_are_accepted():
+def test_service_config_accepts_edge_values_of_grfc_a6():
     """OK among the status codes, a tiny token ratio, and the largest duration."""
     retry = {"maxAttempts": 2, "initialBackoff": "1s", "maxBackoff": "315576000000s", "backoffMultiplier": 1}
     methods = [

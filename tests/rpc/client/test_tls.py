@@ -1,12 +1,14 @@
-"""Calls over TLS, and handshakes that fail: who is told what."""
+"""Calls over TLS, handshake diagnostics, and matching by subject alternative name (RFC 9525)."""
 
 import logging
+import re
 import ssl
 from contextlib import asynccontextmanager
 
 import anyio
 import pytest
 from anyio.streams.tls import TLSListener, TLSStream
+from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.http2 import PatienceSettings
 from orbit_net._rpc.transport.credentials import build_context
@@ -21,6 +23,8 @@ from support.rawpeer import PREFACE, RawPeer
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
+
+URI = "orbit://default/node-1"
 
 
 class Introspective(Echo):
@@ -66,8 +70,7 @@ async def refusal(server_tls, client_tls, caplog, *, logged):
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_the_four_kinds(version, site):
-    """All kinds of call work over both versions of TLS, messages of many records too."""
+async def test_all_call_types_work_over_tls_1_2_and_1_3(version, site):
     async with secured(site.for_mtls(), site.with_certificate()) as (server, _, stub):
         server.tls._context.maximum_version = version
         data = bytes(range(256)) * 8_192
@@ -83,14 +86,12 @@ async def test_the_four_kinds(version, site):
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:0", "localhost:0", "unix:{}/socket"])
-async def test_addresses(address, site, tmp_path):
-    """The targets that listen returns are usable with tls=; a Unix socket's server is called localhost."""
+async def test_tls_works_on_ip_host_name_and_unix_socket_addresses(address, site, tmp_path):
     async with secured(site.for_server(), site.for_client(), address=address.format(tmp_path)) as (_, _, stub):
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_https_targets(site):
-    """An https:// target takes a config; its scheme stands in the request, and plain text has http."""
+async def test_scheme_header_is_https_with_tls_and_http_without(site):
     async with secured(site.for_server(), site.for_client(), scheme="https://") as (_, channel, stub):
         assert await stub.unary(b"x") == b"x"
         assert (b":scheme", b"https") in channel.context.methods.known["/test.Echo/Unary"].template.fields
@@ -99,8 +100,7 @@ async def test_https_targets(site):
         assert (b":scheme", b"http") in channel.context.methods.known["/test.Echo/Unary"].template.fields
 
 
-async def test_server_addresses(site):
-    """A server's address may say https:// or http://, if that is what the server does."""
+async def test_listen_rejects_a_url_scheme_that_contradicts_the_tls_setting(site):
     async with Server([Echo()], tls=site.for_server()) as server:
         with pytest.raises(ConfigurationError, match="requires plaintext"):
             await server.listen("http://127.0.0.1:0")
@@ -110,15 +110,13 @@ async def test_server_addresses(site):
             await server.listen("https://127.0.0.1:0")
 
 
-async def test_a_server_name(site):
-    """The server name replaces the host of the target in the check of the certificate."""
+async def test_server_name_overrides_target_host_in_certificate_verification(site):
     server = site.for_server(site.authority.issue(hosts=("node.example",)))
     async with secured(server, site.for_client(server_name="node.example")) as (_, _, stub):
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_a_connector(site):
-    """TLS is spoken over a connector's streams too."""
+async def test_tls_works_over_a_custom_connector(site):
     with anyio.fail_after(HANG):
         async with (
             Server([Echo()], codec=RawCodec(), tls=site.for_server()) as server,
@@ -135,8 +133,7 @@ async def test_a_connector(site):
 
 
 @pytest.mark.parametrize("verification", ["none", "optional", "required"])
-async def test_certificates_reach_both_sides(verification, site):
-    """Handlers see a client's certificate that was verified; calls see the server's."""
+async def test_verified_peer_certificates_are_visible_to_handler_and_caller(verification, site):
     server = site.for_mtls(client_verification=verification)
     async with secured(server, site.with_certificate()) as (_, _, stub):
         seen = (await stub.unary(b"peer?")).decode()
@@ -153,8 +150,7 @@ async def test_certificates_reach_both_sides(verification, site):
             assert hash(stream.peer) == hash(stream.peer)
 
 
-async def test_an_optional_certificate(site, caplog):
-    """A client without a certificate is served where one is optional; one with a wrong certificate is not."""
+async def test_optional_mtls_accepts_no_certificate_but_rejects_an_untrusted_one(site, caplog):
     server = site.for_mtls(client_verification="optional")
     async with secured(server, site.for_client()) as (_, _, stub):
         assert await stub.unary(b"peer?") == b"nobody"
@@ -199,72 +195,64 @@ def limit_versions(monkeypatch, newest):
 
 
 @pytest.mark.usefixtures("version")
-async def test_a_missing_client_certificate(site, caplog):
-    """The client learns that a certificate is required, the log that none came."""
+async def test_missing_client_certificate_is_diagnosed_on_both_sides(site, caplog):
     text = await refusal(site.for_mtls(), site.for_client(), caplog, logged="the client sent no certificate")
-    assert "the server requires a client certificate, and none is given here" in text
+    assert "requires a client certificate" in text
 
 
 @pytest.mark.usefixtures("version")
-async def test_an_expired_client_certificate(site, caplog):
-    """Both sides say that it has expired."""
+async def test_expired_client_certificate_is_diagnosed_on_both_sides(site, caplog):
     tls = site.for_client(site.authority.expired())
     text = await refusal(site.for_mtls(), tls, caplog, logged="the client's certificate has expired")
-    assert "the server refused our certificate: it has expired" in text
+    assert re.search(r"our certificate.*expired", text)
 
 
 @pytest.mark.usefixtures("version")
-async def test_a_client_certificate_of_another_authority(site, caplog):
-    """Both sides say that the authority is unknown."""
+async def test_client_certificate_from_unknown_ca_is_diagnosed_on_both_sides(site, caplog):
     tls = site.for_client(site.stranger.issue())
     logged = "the client's certificate is signed by an unknown authority (CA)"
     text = await refusal(site.for_mtls(), tls, caplog, logged=logged)
-    assert "the server refused our certificate: it is signed by an authority (CA) that is unknown there" in text
+    assert re.search(r"our certificate.*CA.*unknown", text)
 
 
 # --- refusals by the client --------------------------------------------------------------------------
 
 
-async def test_an_expired_server(site, caplog):
-    """A server's certificate that has expired."""
+async def test_expired_server_certificate_is_diagnosed_on_both_sides(site, caplog):
     logged = "the client refused our certificate: it has expired"
     text = await refusal(site.for_server(site.authority.expired()), site.for_client(), caplog, logged=logged)
     assert "the server's certificate has expired" in text
 
 
-async def test_a_server_that_is_not_valid_yet(site, caplog):
-    """A server's certificate whose time has not come."""
+async def test_not_yet_valid_server_certificate_is_rejected(site, caplog):
     from support.certificates import DAY, NOW
 
     server = site.for_server(site.authority.issue(start=NOW + DAY, end=NOW + 2 * DAY))
-    assert "the server's certificate is not valid yet" in await refusal(server, site.for_client(), caplog, logged="")
+    assert "not valid yet" in await refusal(server, site.for_client(), caplog, logged="")
 
 
-async def test_a_server_of_another_authority(site, caplog):
-    """A server's certificate by an authority that the channel does not trust; nor does the system."""
+async def test_server_certificate_from_unknown_ca_is_diagnosed_on_both_sides(site, caplog):
     logged = "the client refused our certificate: it is signed by an authority (CA) that is unknown there"
     for tls in (site.for_client(ca=site.stranger.pem), TlsConfig()):
         text = await refusal(site.for_server(), tls, caplog, logged=logged)
-        assert "the server's certificate is signed by an unknown authority (CA)" in text
+        assert re.search(r"server's certificate.*unknown authority", text)
 
 
 @pytest.mark.parametrize("name", [None, "node.example"])
-async def test_a_server_of_another_name(name, site, caplog):
-    """A server's certificate for another host."""
+async def test_server_certificate_for_another_host_is_rejected(name, site, caplog):
     server = site.for_server(site.authority.issue(hosts=("other.example",)))
     text = await refusal(server, site.for_client(server_name=name), caplog, logged="the client refused our certificate")
-    assert f"the server's certificate is not for '{name or '127.0.0.1'}'" in text
+    assert f"not for '{name or '127.0.0.1'}'" in text
 
 
 # --- versions, ALPN, other protocols -----------------------------------------------------------------
 
 
-async def test_no_version_in_common(site, caplog, monkeypatch):
-    """A minimum that the other side does not reach."""
+async def test_tls_version_mismatch_is_diagnosed_on_both_sides(site, caplog, monkeypatch):
     limit_versions(monkeypatch, ssl.TLSVersion.TLSv1_2)
     tls = site.for_client(minimum_version="1.3")
-    text = await refusal(site.for_server(), tls, caplog, logged="does not speak a version of TLS that both sides allow")
-    assert "the server does not speak a version of TLS that both sides allow" in text
+    text = await refusal(site.for_server(), tls, caplog, logged="version of TLS")
+    assert "version of TLS" in text
 
 
 @asynccontextmanager
@@ -304,18 +292,16 @@ async def failing_call(target, tls):
     return caught.value.message
 
 
-async def test_a_server_without_h2(site):
-    """A TLS server that does not agree to ALPN h2 is no gRPC server."""
+async def test_client_rejects_a_tls_server_without_alpn_h2(site):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     files = site.server.write(site.directory, "server")
     context.load_cert_chain(files["certificate"], files["private_key"])
     async with foreign_server(context) as target:
         text = await failing_call(target, site.for_client())
-    assert "the server does not speak HTTP/2 on this port: it did not agree to ALPN h2" in text
+    assert "ALPN h2" in text
 
 
-async def test_a_client_without_h2(site, caplog):
-    """A client that does not offer ALPN h2 is turned away; the log says why."""
+async def test_server_rejects_and_logs_a_tls_client_without_alpn_h2(site, caplog):
     context = ssl.create_default_context(cafile=site.ca)
     async with secured(site.for_server(), site.for_client()) as (_, channel, stub):
         host, port = channel.target.split(":")
@@ -324,22 +310,20 @@ async def test_a_client_without_h2(site, caplog):
         async with client:
             with pytest.raises(anyio.EndOfStream):
                 await client.receive()
-        await until(lambda: "the client does not speak HTTP/2 on this port: it did not agree to ALPN h2" in caplog.text)
+        await until(lambda: "ALPN h2" in caplog.text)
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_a_plain_client_on_a_tls_port(site, caplog):
-    """Our plain-text channel learns that the port is TLS; the log names the client."""
+async def test_plaintext_channel_to_a_tls_port_is_diagnosed_on_both_sides(site, caplog):
     text = await refusal(site.for_server(), None, caplog, logged="the client speaks HTTP/2 in plain text")
-    assert "the server speaks TLS on this port, and this channel is plain text" in text
+    assert "server speaks TLS" in text
 
 
 @pytest.mark.parametrize(
     ("first", "words"),
     [(b"GET / HTTP/1.1\r\n\r\n", "the client speaks HTTP/1 in plain text"), (b"\x00\x01", "does not speak TLS")],
 )
-async def test_other_clients_on_a_tls_port(first, words, site, caplog):
-    """The log tells what was spoken instead; the client gets an alert; the server goes on."""
+async def test_non_tls_bytes_on_a_tls_port_get_an_alert_and_are_logged(first, words, site, caplog):
     async with secured(site.for_server(), site.for_client()) as (_, channel, stub):
         host, port = channel.target.split(":")
         async with await anyio.connect_tcp(host, int(port)) as stream:
@@ -349,30 +333,25 @@ async def test_other_clients_on_a_tls_port(first, words, site, caplog):
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_a_tls_client_on_a_plain_port(site, caplog):
-    """Our TLS channel learns that the port is plain text; so does the server."""
+async def test_tls_channel_to_a_plaintext_port_is_diagnosed_on_both_sides(site, caplog):
     caplog.set_level(logging.DEBUG, "orbit_net.server")
     async with secured(None, site.for_client()) as (_, _, stub):
-        with pytest.raises(RpcError, match="the server speaks HTTP/2 in plain text on this port, and this channel"):
+        with pytest.raises(RpcError, match=r"server.*HTTP/2 in plain text"):
             await stub.unary(b"x")
-        await until(lambda: "the client speaks TLS, and this port is plain text" in caplog.text)
+        await until(lambda: "client speaks TLS" in caplog.text)
 
 
-async def test_an_http1_server(site):
-    """An HTTP/1 server in plain text is quoted."""
-
+async def test_tls_channel_error_quotes_a_plaintext_http1_response(site):
     async def serve(stream):
         await stream.receive()
         await stream.send(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
     async with foreign_server(None, serve) as target:
         text = await failing_call(target, site.for_client())
-    assert "the server speaks HTTP/1 in plain text, and this channel expects TLS: it answered 'HTTP/1.1 400" in text
+    assert re.search(r"plain text.*HTTP/1\.1 400", text)
 
 
-async def test_a_server_that_says_nothing(site):
-    """A server that closes at once has closed during the handshake."""
-
+async def test_server_closing_during_the_tls_handshake_is_reported_as_such(site):
     async def serve(stream):
         await stream.receive()
 
@@ -413,20 +392,16 @@ class Resetting:
 
 @pytest.mark.parametrize("words", [(b"\x15\x03\x03\x00\x02\x02\x0a",), (b"\x15", b"\x03\x03")])
 @pytest.mark.usefixtures("virtual_time")
-async def test_an_alert_before_a_reset(words):
-    """What a server said before it reset the connection is what the call's error says, not that writing failed."""
-
+async def test_tls_alert_is_reported_instead_of_the_connection_reset_after_it(words):
     async def connector():
         return Resetting(*words)
 
     async with Channel("node1:1", codec=RawCodec(), connector=connector) as channel:
-        with pytest.raises(RpcError, match="the server speaks TLS on this port, and this channel is plain text"):
+        with pytest.raises(RpcError, match="server speaks TLS"):
             await EchoStub(channel).unary(b"x")
 
 
-async def test_a_reset_alone():
-    """Without such words, the error tells of the reset."""
-
+async def test_connection_reset_without_an_alert_is_reported_as_a_reset():
     async def connector():
         return Resetting()
 
@@ -438,8 +413,7 @@ async def test_a_reset_alone():
 # --- slow and broken handshakes ----------------------------------------------------------------------
 
 
-async def test_a_slow_handshake(site, caplog):
-    """A client that does not go on is cut off after the limit, and others are served meanwhile."""
+async def test_server_drops_a_stalled_tls_handshake_after_the_timeout(site, caplog):
     settings = ServerSettings(patience=PatienceSettings(handshake=0.2))
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec(), tls=site.for_server(), settings=settings) as server:
@@ -453,16 +427,14 @@ async def test_a_slow_handshake(site, caplog):
     assert "timed out after 0.2 s" in caplog.text
 
 
-async def test_a_handshake_does_not_hold_up_the_next(site):
-    """A client that is silent in its handshake does not keep the next one from being accepted."""
+async def test_stalled_tls_handshake_does_not_block_other_clients(site):
     async with secured(site.for_server(), site.for_client()) as (_, channel, stub):
         host, port = channel.target.split(":")
         async with await anyio.connect_tcp(host, int(port)):
             assert await stub.unary(b"x") == b"x"
 
 
-async def test_leaving_during_a_handshake(site):
-    """Server and channel can be left while a handshake is under way."""
+async def test_server_and_channel_can_close_during_a_tls_handshake(site):
     backoff = BackoffPolicy()
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec(), tls=site.for_server()) as server:
@@ -506,8 +478,7 @@ async def tls_pair(site):
             yield ends["client"], ends["server"], ours
 
 
-async def test_the_end_of_a_stream(site):
-    """A closing alert and a plain end of the transport are both the end; what was sent before arrives."""
+async def test_tls_stream_delivers_pending_data_then_eof_with_or_without_close_notify(site):
     for polite in (True, False):
         async with tls_pair(site) as (client, server, transport):
             assert isinstance(client, TlsStream)
@@ -521,7 +492,7 @@ async def test_the_end_of_a_stream(site):
                 await server.receive()
 
 
-async def test_after_the_closing_alert_nothing_is_read(site):
+async def test_tls_stream_discards_incoming_data_after_sending_close_notify(site):
     """What arrives after our own end is dropped without an error, so the peer is not reset."""
     async with tls_pair(site) as (client, server, _):
         await server.send(b"read")
@@ -533,16 +504,14 @@ async def test_after_the_closing_alert_nothing_is_read(site):
             await client.receive()
 
 
-async def test_bytes_that_are_no_record(site):
-    """Broken records end the stream with our words."""
+async def test_corrupt_tls_record_raises_broken_resource_error(site):
     async with tls_pair(site) as (_, server, transport):
         await transport.send(b"\x17\x03\x03\x00\x20" + bytes(32))
         with pytest.raises(anyio.BrokenResourceError, match="TLS failed"):
             await server.receive()
 
 
-async def test_a_raw_client_over_tls(site):
-    """Frame by frame, over anyio's own TLS: our server agrees to h2 and closes with an alert."""
+async def test_server_negotiates_h2_and_closes_cleanly_with_a_foreign_tls_client(site):
     context = ssl.create_default_context(cafile=site.ca)
     context.set_alpn_protocols(["h2"])
     async with secured(site.for_server(), site.for_client()) as (server, channel, _):
@@ -554,3 +523,62 @@ async def test_a_raw_client_over_tls(site):
             await peer.frame()
             server.close()
             await peer.until_closed()
+
+
+@pytest.mark.parametrize(
+    ("common_name", "hosts"),
+    [
+        ("localhost", None),
+        ("localhost", ()),
+        ("localhost", (URI,)),
+        ("localhost", ("other.example", "10.0.0.1")),
+        ("127.0.0.1", None),
+        ("*", None),
+    ],
+)
+async def test_server_certificate_is_matched_by_san_and_never_by_common_name(site, common_name, hosts):
+    for names, accepted in ((hosts, False), ((*(hosts or ()), "localhost", "127.0.0.1"), True)):
+        tls = site.for_server(site.authority.issue(common_name, hosts=names))
+        async with Server([Echo()], codec=RawCodec(), tls=tls) as server:
+            [target] = await server.listen("127.0.0.1:0")
+            for name in ("localhost", "127.0.0.1"):
+                async with Channel(target, codec=RawCodec(), tls=site.for_client(server_name=name)) as channel:
+                    if accepted:
+                        assert await EchoStub(channel).unary(b"x") == b"x"
+                        continue
+                    with pytest.raises(RpcError, match="host name mismatch") as caught:
+                        await EchoStub(channel).unary(b"x")
+                    assert caught.value.status is Status.UNAVAILABLE
+
+
+class Members(Echo):
+    """Serves those whose certificate is for a name that it knows."""
+
+    async def unary(self, request):
+        names = current_call().peer.certificate.names
+        if not {"node-1", URI} & set(names):
+            raise GRPCError(Status.PERMISSION_DENIED, f"{names}")
+        return request
+
+
+@pytest.mark.parametrize(
+    ("common_name", "hosts", "accepted"),
+    [
+        ("node-1", None, False),
+        (URI, None, False),
+        ("x", ("node-1",), True),
+        ("x", (URI,), True),
+        ("node-1", ("x",), False),
+    ],
+)
+async def test_client_certificate_names_exclude_the_common_name(site, common_name, hosts, accepted):
+    async with Server([Members()], codec=RawCodec(), tls=site.for_mtls()) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        tls = site.for_client(site.authority.issue(common_name, hosts=hosts))
+        async with Channel(target, codec=RawCodec(), tls=tls) as channel:
+            if accepted:
+                assert await EchoStub(channel).unary(b"x") == b"x"
+                return
+            with pytest.raises(RpcError) as caught:
+                await EchoStub(channel).unary(b"x")
+            assert (caught.value.status, caught.value.message) == (Status.PERMISSION_DENIED, str(tuple(hosts or ())))

@@ -9,8 +9,7 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.status import Status
 
 
-def test_the_documented_defaults():
-    """As Orbit's documentation shows them."""
+def test_transport_config_defaults_match_orbit_documentation():
     config = TransportConfig()
     assert {name: getattr(config, name) for name in TransportConfig.__slots__} == {
         "max_connections_per_endpoint": 10,
@@ -28,14 +27,12 @@ def test_the_documented_defaults():
     }
 
 
-def test_durations():
-    """Seconds or timedelta mean the same."""
+def test_transport_config_accepts_seconds_or_timedelta():
     assert TransportConfig(connect_timeout=timedelta(milliseconds=1_500)) == TransportConfig(connect_timeout=1.5)
     assert TransportConfig(tcp_keepalive=timedelta(minutes=1)).tcp_keepalive == 60.0
 
 
-def test_the_channel():
-    """Sizes both ways, the time to connect, and the delays between connections."""
+def test_transport_config_sets_channel_limits_timeout_and_backoff():
     settings = TransportConfig(
         max_message_size=100, connect_timeout=1.5, retry_backoff_initial=0.5, retry_backoff_multiplier=3.0
     ).channel_settings()
@@ -45,8 +42,7 @@ def test_the_channel():
     assert TransportConfig(retry_backoff_initial=9).channel_settings().backoff.maximum == 9
 
 
-def test_the_calls():
-    """The documented delays of the retries, and the timeout of every attempt."""
+def test_transport_config_sets_retry_policy_and_attempt_timeout():
     method = TransportConfig(request_timeout=7).service_config().method("/a.B/C")
     assert (method.timeout, method.attempt_timeout) == (None, 7)
     retry = method.retry
@@ -57,8 +53,7 @@ def test_the_calls():
     assert not {Status.INVALID_ARGUMENT, Status.NOT_FOUND, Status.PERMISSION_DENIED} & retry.retryable_status_codes
 
 
-def test_no_retries_and_many():
-    """None for 0, and as many as are asked for, which gRPC's limit of five attempts does not cut."""
+def test_retry_attempts_can_be_zero_or_exceed_the_grpc_cap_of_five():
     assert TransportConfig(retry_attempts=0).service_config().method("/a.B/C").retry is None
     many = TransportConfig(retry_attempts=50)
     assert many.service_config().method("/a.B/C").retry.max_attempts == 51
@@ -86,15 +81,13 @@ def test_no_retries_and_many():
         {"tcp_keepalive": -1},
     ],
 )
-def test_a_wrong_field(wrong):
-    """The error names the field, the value and what is allowed."""
+def test_invalid_transport_config_field_is_rejected_by_name(wrong):
     [name] = wrong
     with pytest.raises(ConfigurationError, match=rf"TransportConfig\.{name} is .*; it must be "):
         TransportConfig(**wrong)
 
 
-def test_keeping_alive():
-    """Both kinds of keepalive and the adaptive window reach the connection; None switches the probing off."""
+def test_transport_config_sets_or_disables_keepalive_and_adaptive_window():
     settings = TransportConfig(keep_alive_interval=40, keep_alive_timeout=4, tcp_keepalive=5).channel_settings()
     upkeep = settings.upkeep()
     assert (upkeep.keepalive.time, upkeep.keepalive.timeout, upkeep.keepalive.tcp_time) == (40, 4, 5)

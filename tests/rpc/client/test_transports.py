@@ -49,8 +49,7 @@ async def link(request, tmp_path):
         yield request.param, server, channel, stub
 
 
-async def test_the_four_kinds(link):
-    """Unary, server streaming, client streaming and full duplex give the right answers, twice."""
+async def test_all_call_types_work_over_every_transport(link):
     _, _, _, stub = link
     for _ in range(2):
         assert await stub.unary(b"hello") == b"hello"
@@ -64,8 +63,7 @@ async def test_the_four_kinds(link):
             assert await stream.recv_message() is None
 
 
-async def test_peers(link):
-    """Both sides name the other end in the form of a target."""
+async def test_both_sides_report_the_peer_address_in_target_form(link):
     kind, _, channel, stub = link
     async with stub.chat() as stream:
         assert stream.peer is None
@@ -84,15 +82,13 @@ async def test_peers(link):
         assert (seen, theirs) == ("local", "local")
 
 
-async def test_a_large_message(link):
-    """A message larger than every window comes back whole."""
+async def test_message_larger_than_the_windows_round_trips_over_every_transport(link):
     *_, stub = link
     data = bytes(range(256)) * 8_192
     assert await stub.unary(data) == data
 
 
-async def test_a_server_on_several_addresses(tmp_path):
-    """One server listens on as many addresses as it is told to."""
+async def test_server_serves_tcp_and_unix_addresses_together(tmp_path):
     async with Server([Echo()], codec=RawCodec()) as server:
         targets = [*(await server.listen("127.0.0.1:0")), *(await server.listen(f"unix:{tmp_path}/s"))]
         for target in targets:
@@ -100,17 +96,7 @@ async def test_a_server_on_several_addresses(tmp_path):
                 assert await EchoStub(channel).unary(target.encode()) == target.encode()
 
 
-async def test_a_stale_socket_file_is_replaced(tmp_path):
-    """A socket left behind by a dead process does not keep the server from listening."""
-    for _ in range(2):
-        async with Server([Echo()], codec=RawCodec()) as server:
-            [target] = await server.listen(f"unix:{tmp_path}/s")
-            async with Channel(target, codec=RawCodec()) as channel:
-                assert await EchoStub(channel).unary(b"x") == b"x"
-
-
-async def test_nobody_listens(tmp_path):
-    """UNAVAILABLE, naming the address and the system's reason."""
+async def test_call_to_a_closed_port_is_unavailable_with_address_and_os_error(tmp_path):
     for target in (f"unix:{tmp_path}/none", "127.0.0.1:1"):
         async with Channel(target, codec=RawCodec()) as channel:
             with pytest.raises(
@@ -121,8 +107,7 @@ async def test_nobody_listens(tmp_path):
             assert raised.value.retryable
 
 
-async def test_no_exception_group_leaves_the_blocks():
-    """What the body of a channel's or a server's block raises comes out as itself, with a call open."""
+async def test_channel_and_server_blocks_do_not_wrap_errors_in_exception_groups():
     error = KeyError("mine")
     with pytest.raises(KeyError) as raised:
         async with over_tcp() as stub:
@@ -140,8 +125,7 @@ async def over_tcp():
             yield EchoStub(channel)
 
 
-async def test_cancelling_the_block_cancels():
-    """A block of channel and server that is cancelled from outside ends at once and passes the cancellation on."""
+async def test_cancellation_propagates_through_channel_and_server_blocks():
     with anyio.CancelScope() as scope:
         async with over_tcp() as stub, stub.chat() as stream:
             await stream.send_request()

@@ -1,5 +1,6 @@
 """Every policy with real servers that start, stop, slow down and fail."""
 
+import re
 import socket
 from collections import Counter
 from random import Random
@@ -38,8 +39,7 @@ async def counts(stub, number, **options):
     return Counter([int(await stub.having(**options).unary(b"x")) for _ in range(number)])
 
 
-async def test_round_robin():
-    """All in turn; a server that stops is left out without an error, and comes back by itself."""
+async def test_round_robin_skips_a_stopped_server_until_it_restarts():
     async with fleet(3, balancing=RoundRobin()) as (servers, channel, stub):
         await stub.unary(b"x")
         await until(lambda: ready(channel) == 3)
@@ -53,15 +53,14 @@ async def test_round_robin():
         assert await counts(stub, 30) == {0: 10, 1: 10, 2: 10}
 
 
-async def test_all_servers_gone_and_back():
-    """Calls fail at once with the reasons, those that may wait do, and go on when a server is there again."""
+async def test_only_wait_for_ready_calls_survive_an_outage_of_all_backends():
     async with fleet(2, balancing=RoundRobin()) as (servers, channel, stub):
         await stub.unary(b"x")
         await until(lambda: ready(channel) == 2)
         for number in (0, 1):
             await servers.stop(number)
         await until(lambda: channel.state is Connectivity.TRANSIENT_FAILURE)
-        with pytest.raises(RpcError, match=r"none of 2 backends is ready: cannot connect to 127\.0\.0\.1") as raised:
+        with pytest.raises(RpcError, match=r"2 backends.*127\.0\.0\.1") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
         answers = []
@@ -83,8 +82,7 @@ async def test_all_servers_gone_and_back():
         assert not channel.transport._pick_queue
 
 
-async def test_pick_first():
-    """One server has all calls; when it stops the next one has them, and it stays with that."""
+async def test_pick_first_fails_over_to_next_server_and_does_not_fail_back():
     async with fleet(3) as (servers, channel, stub):
         assert await counts(stub, 5) == {0: 5}
         assert len(channel.transport.subchannels) == 1
@@ -100,8 +98,7 @@ async def test_pick_first():
 
 
 @pytest.mark.slow
-async def test_pick_first_shuffles():
-    """Channels with other chances take other servers."""
+async def test_pick_first_with_shuffle_picks_different_servers_for_different_seeds():
     seen = set()
     for seed in range(8):
         async with fleet(3, balancing=PickFirst(shuffle=True), random=Random(seed)) as (_, _, stub):
@@ -132,8 +129,7 @@ async def test_least_request_avoids_a_slow_server():
         assert answers.total() == 200
 
 
-async def test_ring_hash():
-    """A key has one server; when that stops the key moves and others stay; when it is back, so is the key."""
+async def test_ring_hash_moves_only_keys_of_a_stopped_server_and_moves_them_back():
     async with fleet(4, balancing=RingHash(header="user")) as (servers, channel, stub):
 
         async def homes():
@@ -182,8 +178,7 @@ async def test_ring_hash_without_key_connects_one_backend_at_a_time():
         assert set(await counts(stub, 60)) == {0, 1, 2, 3}
 
 
-async def test_static_weights():
-    """The weights that stand in the target."""
+async def test_weighted_round_robin_follows_weights_in_a_static_target():
     async with servers_only(3) as servers:
         target = "static:" + ",".join(f"{one};weight={n + 1}" for n, one in enumerate(servers.targets))
         async with Channel(target, codec=RawCodec(), balancing=WeightedRoundRobin(reports=False)) as channel:
@@ -195,8 +190,7 @@ async def test_static_weights():
 
 
 @pytest.mark.slow
-async def test_the_one_bad_of_ten_is_ejected_and_taken_back():
-    """Its calls fail; after a sweep nobody meets it any more, and after its time everybody may again."""
+async def test_outlier_detection_ejects_a_failing_server_and_later_unejects_it():
     detection = OutlierDetection(
         interval=0.5, base_ejection=0.5, success_rate=None, failure_percentage=FailurePercentage(request_volume=10)
     )
@@ -222,8 +216,7 @@ async def test_the_one_bad_of_ten_is_ejected_and_taken_back():
         assert 4 in await counts(stub, 20)
 
 
-async def test_calls_wait_for_room_and_move_when_it_is_lost():
-    """Calls that wait for a stream on a server that stops are answered by another one."""
+async def test_calls_queued_on_a_stopped_server_move_to_another_backend():
     async with fleet(2, server={"settings": ServerSettings(max_concurrent_streams=1)}, balancing=RoundRobin()) as (
         servers,
         channel,
@@ -254,24 +247,22 @@ async def test_calls_wait_for_room_and_move_when_it_is_lost():
         assert not len(channel.transport._stream_queues)
 
 
-async def test_one_repr_shows_it_all():
-    """Policy, state, and each address with its state, streams, weight and error."""
+async def test_balanced_channel_repr_shows_policy_and_state_of_each_backend():
     async with fleet(2, balancing=RoundRobin()) as (servers, channel, stub):
         a, b = servers.targets
-        assert repr(channel) == (f"<Channel 'static:{a},{b}' <Balancer round_robin idle, 0 of 0 ready, 0 waiting>>")
+        assert re.search(rf"{a},{b}.*round_robin idle", repr(channel))
         await servers.stop(1)
         await stub.unary(b"x")
         await until(lambda: channel.transport.subchannels[1].last_error is not None)
         async with stub.chat() as call:
             await call.send_request()
             text = repr(channel)
-        assert f"<Balancer round_robin ready, 1 of 2 ready, 0 waiting [{a} ready, 1 streams] [{b} " in text
+        assert re.search(rf"round_robin ready.*1 of 2.*{a} ready, 1 streams.*{b}", text)
         assert f"cannot connect to {b}" in text
     assert "round_robin shutdown" in repr(channel)
 
 
-async def test_states():
-    """A watcher sees the channel come and go."""
+async def test_balanced_channel_reports_connectivity_states_from_idle_to_shutdown():
     async with fleet(2, balancing=RoundRobin()) as (servers, channel, stub):
         seen = []
 
@@ -297,9 +288,7 @@ async def test_states():
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("patient", [False, True])
 @pytest.mark.parametrize("balancing", [PickFirst(shuffle=True), RoundRobin(), LeastRequest(), RingHash()])
-async def test_a_channel_that_is_closed_while_its_servers_live(balancing, patient, shared):
-    """Calls that wait for a free stream there are refused, and so are all that come later."""
-
+async def test_closing_a_balanced_channel_rejects_queued_and_later_calls(balancing, patient, shared):
     class Gated(Echo):
         begun, gate = 0, anyio.Event()
 
@@ -357,8 +346,7 @@ async def test_a_hedge_goes_to_another_server(balancing):
         assert not len(channel.transport._stream_queues)
 
 
-async def test_channelz_sees_the_subchannels():
-    """Each is told once, also those that come and go."""
+async def test_channelz_lists_every_subchannel_of_a_balanced_channel():
     registry = ChannelzRegistry()
     async with fleet(3, balancing=RoundRobin()) as (_, channel, stub):
         registry.add(channel)

@@ -74,13 +74,11 @@ def read(*policies):
         ({"outlier_detection": {}}, OutlierDetection(success_rate=None, child=RoundRobin())),
     ],
 )
-def test_policies(policy, expected):
-    """Every key is read, under the name of today and of the experiment."""
+def test_every_balancing_policy_option_is_parsed_from_json(policy, expected):
     assert read(policy) == expected
 
 
-def test_the_first_known_one_counts():
-    """Unknown ones before it are passed over, those after it are not looked at."""
+def test_first_known_policy_in_load_balancing_config_is_used():
     assert read({"xds": {}}, {"round_robin": {}}, {"pick_first": {"shuffleAddressList": 7}}) == RoundRobin()
     assert ServiceConfig.from_json({"loadBalancingPolicy": "ROUND_ROBIN"}).balancing == RoundRobin()
     assert ServiceConfig.from_json("{}").balancing is None
@@ -98,14 +96,12 @@ def test_the_first_known_one_counts():
         ({"round_robin": 3}, r"round_robin is 3; it must be an object"),
     ],
 )
-def test_bad_policies(policy, text):
-    """The error names the path, the value, and what is allowed; a channel raises it before any I/O."""
+def test_invalid_policy_config_is_rejected_with_its_json_path(policy, text):
     with pytest.raises(ConfigurationError, match=text):
         Channel("a:1", service_config={"loadBalancingConfig": [policy]})
 
 
-def test_a_channel_takes_the_policy_of_its_config():
-    """The whole way from JSON to the policy that chooses."""
+def test_channel_uses_the_balancing_policy_of_its_service_config():
     channel = Channel("ipv4:10.0.0.1:1,10.0.0.2:1", service_config='{"loadBalancingConfig": [{"round_robin": {}}]}')
     assert channel.transport.policy.name == "round_robin"
     with pytest.raises(ConfigurationError, match="health_check is 3"):
@@ -128,12 +124,11 @@ def test_a_channel_takes_the_policy_of_its_config():
         ),
     ],
 )
-def test_edge_values_of_the_grfcs_are_accepted(policy, expected):
+def test_balancing_config_accepts_edge_values_of_the_grfcs(policy, expected):
     """Ring sizes are capped at 4,096 (gRFC A42)."""
     assert ServiceConfig.from_json({"loadBalancingConfig": [policy]}).balancing == expected
 
 
 @pytest.mark.parametrize(("value", "expected"), [(None, None), ("UNSPECIFIED", None), (0, None), (1, RoundRobin())])
-def test_older_policy_field_is_an_enum(value, expected):
-    """ProtoJSON allows its name, its number and null."""
+def test_load_balancing_policy_field_accepts_enum_name_number_and_null(value, expected):
     assert ServiceConfig.from_json({"loadBalancingPolicy": value}).balancing == expected

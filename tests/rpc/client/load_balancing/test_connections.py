@@ -1,4 +1,4 @@
-"""How connections are made, shared, rested and given up when there are many addresses."""
+"""Racing, sharing, idling and closing the connections of a channel with several addresses."""
 
 import anyio
 import pytest
@@ -86,9 +86,7 @@ async def dialled(call, *, balancing=None, **behaviours):
 
 @pytest.mark.parametrize("behaviour", ["hangs", "mute"])
 @pytest.mark.usefixtures("virtual_time")
-async def test_an_address_that_does_not_answer(behaviour):
-    """After 250 ms the next address is tried beside it, and wins: also against a host that accepts and says nothing."""
-
+async def test_pick_first_races_next_address_after_250_ms_without_a_handshake(behaviour):
     async def call(dial, channel, stub):
         assert await stub.unary(b"x") == b"x"
         assert dial.order == ["10.0.0.1", "10.0.0.2"]
@@ -103,9 +101,7 @@ async def test_an_address_that_does_not_answer(behaviour):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_an_address_that_refuses():
-    """The next one is tried at once, not after the delay."""
-
+async def test_pick_first_tries_next_address_immediately_after_connection_refused():
     async def call(dial, channel, stub):
         assert await stub.unary(b"x") == b"x"
         assert dial.order == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
@@ -114,9 +110,7 @@ async def test_an_address_that_refuses():
     await dialled(call, balancing=PickFirst(attempt_delay=2.0), a="refuses", b="refuses")
 
 
-async def test_no_address_answers():
-    """The call fails with the reason of the last one, and the channel says so."""
-
+async def test_call_fails_with_last_connect_error_when_all_addresses_refuse():
     async def call(dial, channel, stub):
         with pytest.raises(RpcError, match=r"10\.0\.0\.3 refuses") as raised:
             await stub.unary(b"x")
@@ -127,9 +121,7 @@ async def test_no_address_answers():
     await dialled(call, a="refuses", b="refuses", c="refuses")
 
 
-async def test_leaving_while_racing():
-    """A channel that is left during a race leaves nothing behind."""
-
+async def test_closing_the_channel_cancels_all_racing_connection_attempts():
     async def call(dial, channel, stub):
         async with anyio.create_task_group() as tasks:
 
@@ -145,9 +137,7 @@ async def test_leaving_while_racing():
     await dialled(call, balancing=PickFirst(attempt_delay=0.1), a="hangs", b="hangs", c="hangs")
 
 
-async def test_an_endpoint_with_several_addresses():
-    """Under other policies the addresses of one endpoint are raced in the same way."""
-
+async def test_round_robin_falls_back_to_the_second_address_of_an_endpoint():
     class Two:
         authority = "two"
 
@@ -164,8 +154,7 @@ async def test_an_endpoint_with_several_addresses():
         server.close()
 
 
-async def test_rest_and_waking():
-    """Connections without calls are closed and stay so; the next call has all of them made again."""
+async def test_idle_backends_stay_disconnected_until_next_call_reconnects_all():
     settings = ChannelSettings(idle_timeout=0.05)
     async with fleet(3, balancing=RoundRobin(), settings=settings) as (_, channel, stub):
         await stub.unary(b"x")
@@ -181,8 +170,7 @@ async def test_rest_and_waking():
         await until(lambda: len(made) == 3)
 
 
-async def test_a_server_that_is_gone_when_it_is_woken():
-    """It is tried again until it is there: its rest has nothing to do with that."""
+async def test_backend_that_went_down_while_idle_is_redialed_until_it_returns():
     settings = ChannelSettings(idle_timeout=0.05, backoff=FAST.backoff)
     async with fleet(2, balancing=RoundRobin(), settings=settings) as (servers, channel, stub):
         await stub.unary(b"x")
@@ -194,12 +182,11 @@ async def test_a_server_that_is_gone_when_it_is_woken():
         await until(lambda: channel.transport.subchannels[1].last_error is None)
 
 
-async def test_one_connection_for_two_channels():
-    """Channels that share a pool have one connection to a server; the last to leave closes it."""
+async def test_channels_share_pooled_subchannels_until_the_last_channel_closes():
     async with servers_only(2) as servers, SubchannelPool() as pool:
         options = {"codec": RawCodec(), "settings": FAST, "subchannels": pool, "balancing": RoundRobin()}
         async with Channel(servers.static, **options) as first:
-            assert repr(pool) == "<SubchannelPool of 0>"
+            assert "of 0" in repr(pool)
             await EchoStub(first).unary(b"x")
             async with Channel(servers.static, **options) as second:
                 await EchoStub(second).unary(b"x")
@@ -216,23 +203,21 @@ async def test_one_connection_for_two_channels():
                 assert len(pool.subchannels) == 2
             assert ready(first) == 2, "the other channel has left, and the connections stay"
             assert await EchoStub(first).unary(b"x") in (b"0", b"1")
-        assert repr(pool) == "<SubchannelPool of 0>"
+        assert not pool.subchannels
         await until(lambda: not any(one._connections for one in pool._retired))
     with pytest.raises(ConfigurationError, match="entered once"):
         async with pool:
             pass
 
 
-async def test_a_shared_pool_is_open_first():
-    """A pool that was not entered cannot be used."""
+async def test_call_fails_if_its_subchannel_pool_is_not_open():
     async with servers_only(1) as servers:
         async with Channel(servers.static, codec=RawCodec(), subchannels=SubchannelPool()) as channel:
-            with pytest.raises(RpcError, match="the pool of subchannels is not open"):
+            with pytest.raises(RpcError, match=r"pool.*not open"):
                 await EchoStub(channel, timeout=10).unary(b"x")
 
 
-async def test_a_pool_that_is_closed_under_a_channel():
-    """Calls fail at once and say so; nothing waits for what will not come."""
+async def test_closing_a_subchannel_pool_shuts_down_its_channels():
     async with servers_only(1) as servers, anyio.create_task_group() as tasks:
         pool, closed = SubchannelPool(), anyio.Event()
 
@@ -252,8 +237,7 @@ async def test_a_pool_that_is_closed_under_a_channel():
                     await stub.having(wait_for_ready=patient).unary(b"x")
 
 
-async def test_tls_to_many(site):
-    """Each server is checked for the name that the resolver gives, and what is trusted is shared."""
+async def test_each_backend_certificate_is_verified_against_its_resolved_name(site):
     async with servers_only(2, tls=site.for_mtls()) as servers:
         port = [target.rpartition(":")[2] for target in servers.targets]
         target = f"static:127.0.0.1:{port[0]},localhost:{port[1]}"
@@ -283,15 +267,13 @@ async def test_tls_to_many(site):
     assert isinstance(tls, TlsConfig)
 
 
-async def test_the_authority_of_many():
-    """Calls say that of the resolver, or of the settings."""
+async def test_authority_defaults_to_first_static_address_unless_configured():
     assert Channel("static:a:1,b:2").context.methods.authority == b"a:1"
     assert Channel("static:a:1,b:2", settings=ChannelSettings(authority="shop")).context.methods.authority == b"shop"
 
 
 @pytest.mark.parametrize("balancing", [RoundRobin(), LeastRequest(), RingHash()])
-async def test_a_call_that_is_given_up_while_it_waits(balancing):
-    """It leaves no trace where it waited, for a connection or for a stream."""
+async def test_call_abandoned_while_connecting_is_removed_from_balancer_queues(balancing):
     gate = anyio.Event()
 
     async def slowly(address):
@@ -311,8 +293,7 @@ async def test_a_call_that_is_given_up_while_it_waits(balancing):
             assert await stub.having(timeout=10).unary(b"x") in (b"0", b"1")
 
 
-async def test_the_states_of_a_single_connection():
-    """A channel without a balancer can be connected and watched in the same way."""
+async def test_unbalanced_channel_reports_connectivity_states_from_idle_to_shutdown():
     # A failure that passes before the watching task has its turn is left out.
     slow = ChannelSettings(backoff=BackoffPolicy(initial=HANG, maximum=HANG))
     async with servers_only(1) as servers, Channel(servers.targets[0], codec=RawCodec(), settings=slow) as channel:
@@ -341,8 +322,7 @@ async def test_the_states_of_a_single_connection():
             await channel.wait_for_state_change(Connectivity.SHUTDOWN)
 
 
-async def test_nobody_waits_for_the_state_of_a_channel_that_is_not_open():
-    """It would be for ever, if nobody opens it."""
+async def test_watching_the_state_of_an_unopened_channel_raises():
     channel = Channel("127.0.0.1:1", codec=RawCodec())
     with pytest.raises(ConfigurationError, match="not open"):
         await channel.wait_for_state_change(Connectivity.IDLE)

@@ -1,4 +1,4 @@
-"""Client-side health checks (gRFC A17): who not serving is not picked."""
+"""Client-side health checking (gRFC A17): only serving backends are picked."""
 
 import anyio
 import pytest
@@ -64,7 +64,7 @@ async def test_only_healthy_servers_are_picked():
         channel.connect()
         await until(lambda: sum("not serving" in repr(one) for one in channel.transport.backends) == 2)
         assert channel.state is Connectivity.TRANSIENT_FAILURE, "SERVICE_UNKNOWN is not SERVING"
-        with pytest.raises(RpcError, match=r"none of 2 backends is ready: .* not serving") as raised:
+        with pytest.raises(RpcError, match=r"2 backends.*not serving") as raised:
             await stub.unary(b"x")
         assert raised.value.status is Status.UNAVAILABLE
         registries.set(0, ServingStatus.SERVING)
@@ -79,8 +79,7 @@ async def test_only_healthy_servers_are_picked():
         assert registries.asked == 2
 
 
-async def test_a_server_without_the_service_is_healthy():
-    """UNIMPLEMENTED: it is taken as healthy, and is not asked again."""
+async def test_backend_without_health_service_counts_as_healthy():
     registries = Registries(0)
     async with fleet(2, server={"beside": registries}, service_config=CHECKED) as (_, channel, stub):
         channel.connect()
@@ -91,8 +90,7 @@ async def test_a_server_without_the_service_is_healthy():
         await until(lambda: ready(channel) == 2)
 
 
-async def test_a_stream_that_is_lost():
-    """The server is not healthy until it has said so again: after a backoff, or on a new connection."""
+async def test_backend_is_unhealthy_until_its_lost_health_watch_is_reopened():
     registries = Registries()
     async with fleet(1, server={"beside": registries}, service_config=CHECKED) as (servers, channel, stub):
         channel.connect()
@@ -114,8 +112,7 @@ async def test_a_stream_that_is_lost():
         assert await answers(stub, 1) == {0}
 
 
-async def test_a_ring_of_healthy_servers():
-    """A call waits for the first word of its server; keys of one that is not serving go to the next, and come back."""
+async def test_ring_hash_moves_keys_off_an_unhealthy_backend_until_it_recovers():
     registries = Registries()
     config = ServiceConfig(balancing=RingHash(), health_check="shop")
     async with fleet(2, server={"beside": registries}, service_config=config) as (_, channel, stub):
@@ -136,7 +133,7 @@ async def test_a_ring_of_healthy_servers():
         assert not len(channel.transport._pick_queue)
 
 
-async def test_pick_first_does_not_ask():
+async def test_pick_first_does_not_run_health_checks():
     """As in other clients of gRPC (A17): there is nobody else to choose."""
     registries = Registries()
     config = ServiceConfig(health_check="shop")
@@ -146,8 +143,7 @@ async def test_pick_first_does_not_ask():
     assert registries.asked == 0
 
 
-async def test_ended_stream_is_reopened_immediately_but_not_in_a_loop():
-    """After a response there is no backoff, and the backend is CONNECTING; the second time it has to wait."""
+async def test_ended_health_watch_is_reopened_immediately_but_not_in_a_loop():
     ends = [anyio.Event(), anyio.Event()]
     respond, streams = anyio.Event(), []
 

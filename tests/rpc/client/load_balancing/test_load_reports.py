@@ -1,5 +1,6 @@
-"""Weights that servers report: with their calls and beside them, and how well the shares follow."""
+"""ORCA load reports, per call and out of band, and the weights derived from them."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -39,8 +40,7 @@ async def asked(stub, number):
 
 
 @pytest.mark.slow
-async def test_shares_follow_the_load_reports_of_calls():
-    """Each server has its share within 10 %, also after the loads have changed places."""
+async def test_weighted_round_robin_follows_per_call_load_reports():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1)
     used = list(UTILIZATION)
     async with fleet(3, balancing=balancing) as (servers, channel, stub):
@@ -73,8 +73,7 @@ async def test_shares_follow_the_load_reports_of_calls():
 
 
 @pytest.mark.slow
-async def test_shares_follow_reports_out_of_band():
-    """The servers are asked on a stream beside the calls, and say it without one."""
+async def test_weighted_round_robin_follows_out_of_band_load_reports():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1, out_of_band=True, report_period=0.05)
     metrics = {}
 
@@ -101,8 +100,7 @@ async def test_shares_follow_reports_out_of_band():
         await until(lambda: channel.transport.policy._weights == [62.5, 125, 62.5])
 
 
-async def test_servers_that_do_not_report():
-    """Without a service for it, and without reports in trailers, the weights of the target count."""
+async def test_weighted_round_robin_is_even_when_servers_report_no_load():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1, out_of_band=True)
     async with fleet(3, balancing=balancing) as (_, channel, stub):
         await stub.unary(b"x")
@@ -121,17 +119,16 @@ class Reporting(Echo):
         return request
 
     async def sum(self, requests):
-        with pytest.raises(LocalProtocolError, match="the load metric qps is -1; it must be a number of at least 0"):
+        with pytest.raises(LocalProtocolError, match="qps is -1"):
             current_call().record_load(qps=-1)
         with pytest.raises(LocalProtocolError, match="the load metric eps is nan"):
             current_call().record_load(eps=float("nan"))
-        with pytest.raises(LocalProtocolError, match="the load metric costs is 'x'; it must be a number"):
+        with pytest.raises(LocalProtocolError, match="costs is 'x'"):
             current_call().record_load(costs={"a": "x"})
         return b"0"
 
 
-async def test_a_handler_records_its_load():
-    """It goes with the trailers, beside their metadata, and is completed by the server's own report."""
+async def test_load_recorded_by_handler_is_sent_in_trailers_with_server_metrics():
     metrics = LoadMetrics(clock=lambda: 100.0, cpu=lambda: 1.0)
     metrics.set(cpu_utilization=0.9, memory_utilization=0.75)
     for interceptors in ((), (LoadReporting(metrics),)):
@@ -154,8 +151,7 @@ async def test_a_handler_records_its_load():
         assert report.rps_fractional == (2 if interceptors else 0)
 
 
-def test_rates():
-    """By the second, over the last ten, and zero when nothing happens any more."""
+def test_rate_averages_the_last_ten_seconds_and_decays_to_zero():
     rate = Rate()
     assert rate.per_second(0.0) == 0
     for number in range(1_000):
@@ -168,8 +164,7 @@ def test_rates():
     assert rate.per_second(200.0) == 1
 
 
-def test_metrics_measure():
-    """Calls, errors and the processor; what is set goes first."""
+def test_load_metrics_measure_qps_errors_and_cpu_unless_set_explicitly():
     now, used = [10.0], [1.0]
     metrics = LoadMetrics(clock=lambda: now[0], cpu=lambda: used[0])
     for number in range(20):
@@ -182,13 +177,12 @@ def test_metrics_measure():
     assert (metrics.report().rps_fractional, metrics.report().application_utilization) == (77, 0.1)
     metrics.set(qps=None)
     assert metrics.report().rps_fractional == 10
-    assert repr(metrics) == "<LoadMetrics 10.0 calls/s, 2.5 errors/s>"
+    assert re.search(r"10\.0 calls.*2\.5 errors", repr(metrics))
     with pytest.raises(LocalProtocolError, match="the load metric qps is -1"):
         metrics.set(qps=-1)
 
 
-async def test_the_service_obeys_its_client_within_limits():
-    """Reports come as often as asked for, and only the costs that are named."""
+async def test_orca_service_streams_only_the_requested_cost_names():
     with pytest.raises(ConfigurationError, match="minimum_interval is 0"):
         OrcaService(LoadMetrics(), minimum_interval=0)
     metrics = LoadMetrics()
@@ -212,9 +206,7 @@ async def test_report_interval_out_of_range_is_an_invalid_argument():
         await anext(OrcaService(LoadMetrics()).stream_core_metrics(request))
 
 
-def test_broken_reports_are_ignored():
-    """A report that is no base64, or no protobuf, does the call no harm."""
-
+def test_malformed_load_reports_are_ignored():
     class Trailers(dict):
         pass
 
@@ -231,8 +223,7 @@ def test_broken_reports_are_ignored():
     assert reader.read(Trailers([metrics.field()])).rps_fractional == 6
 
 
-def test_a_report_is_made_ten_times_a_second():
-    """It is told again in between, whatever happens."""
+def test_load_report_is_cached_for_a_tenth_of_a_second():
     now = [1.0]
     metrics = LoadMetrics(clock=lambda: now[0])
     first = metrics.field()

@@ -52,8 +52,7 @@ POLICIES = {
 
 
 @pytest.mark.parametrize("name", POLICIES)
-async def test_servers_that_stop_start_slow_down_and_fail(name):
-    """No call hangs or is lost; what fails, fails for a reason of the moment; in the end all is as in the beginning."""
+async def test_every_policy_recovers_from_random_server_faults_under_load(name):
     print(f"seed {SEED}")
     random, outcomes, after = Random(SEED), Counter(), Counter()
     config = ServiceConfig(methods=(MethodConfig(retry=AGAIN),), balancing=POLICIES[name])

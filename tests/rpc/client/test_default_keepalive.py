@@ -1,4 +1,4 @@
-"""A client and a server with nothing set, over hours of silence: neither ends what the other one needs."""
+"""Default client and server keepalive settings are compatible over hours of idleness."""
 
 from contextlib import asynccontextmanager
 
@@ -50,8 +50,7 @@ def complaints(owner):
 
 
 @pytest.mark.slow
-async def test_a_quiet_watch():
-    """It is there after a day, on the connection that it began on, and tells the next change."""
+async def test_idle_health_watch_survives_a_day_with_default_keepalive():
     health = HealthRegistry()
     async with (
         served(OrbitHealthService(health)) as (_, network),
@@ -69,8 +68,7 @@ async def test_a_quiet_watch():
 
 
 @pytest.mark.slow
-async def test_a_quiet_pool():
-    """Connections that a pool keeps without calls are pinged and stay; only their age of an hour replaces them."""
+async def test_idle_pooled_connections_are_replaced_only_at_max_age_by_default():
     async with (
         served(OrbitHealthService(HealthRegistry())) as (server, network),
         ConnectionPool(connector=network.connect) as pool,
@@ -101,8 +99,7 @@ class Quiet:
 
 
 @pytest.mark.slow
-async def test_quiet_actor_streams():
-    """The stream between two nodes is the same after a day, whichever settings the nodes leave open."""
+async def test_idle_actor_link_survives_a_day_with_default_settings():
     infos = [
         NodeInfo(NodeId("n1"), "n1", 1, NodeCapabilities(("Quiet",))),
         NodeInfo(NodeId("n2"), "n2", 1, NodeCapabilities(())),
@@ -139,8 +136,7 @@ def orbit_services():
 
 
 @pytest.mark.parametrize("name", ["health", "actors", "transactions", "raft"])
-def test_every_service_of_orbit_permits_what_its_clients_send(name):
-    """20 s between pings, calls or not, and messages of 16 MiB; a bare server keeps gRPC's defaults beside them."""
+def test_orbit_services_relax_server_ping_and_message_limits_for_their_clients(name):
     orbit, bare = Server([Echo(), orbit_services()[name]]), Server([Echo()])
     assert (orbit.settings.keepalive.min_ping_interval, orbit.settings.keepalive.permit_without_calls) == (20, True)
     assert orbit.settings.max_receive_message == 16 * MIB == TransportConfig().max_message_size
@@ -148,8 +144,7 @@ def test_every_service_of_orbit_permits_what_its_clients_send(name):
     assert bare.settings.max_receive_message == 4 * MIB
 
 
-def test_what_is_set_is_kept():
-    """Whatever a person sets counts, field by field, also what is gRPC's default."""
+def test_explicit_server_settings_override_service_defaults_field_by_field():
     service = orbit_services()["health"]
     strict = ServerKeepaliveSettings(min_ping_interval=300, permit_without_calls=False)
     server = Server([service], settings=ServerSettings(keepalive=strict, max_receive_message=4 * MIB))
@@ -159,8 +154,7 @@ def test_what_is_set_is_kept():
     assert (server.settings.max_concurrent_streams, server.settings.max_receive_message) == (7, 16 * MIB)
 
 
-async def test_a_bare_server_is_spared():
-    """One that complains of a pool's pings is asked less often, only while there are calls, and nothing is lost."""
+async def test_pool_stops_idle_pings_after_a_default_server_rejects_them():
     async with (
         served(Echo(), codec=RawCodec()) as (server, network),
         ConnectionPool(codec=RawCodec(), connector=network.connect) as pool,

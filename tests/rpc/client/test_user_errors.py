@@ -1,4 +1,4 @@
-"""Every hook of a channel that runs a user's code, and every way in which it can end."""
+"""Isolation of exceptions from each kind of user code that a channel runs."""
 
 from __future__ import annotations
 
@@ -117,8 +117,7 @@ async def connected(poison, *, codec=None, listener=None, **options):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("kind", ["sync", "async", "sum", "async sum"])
-async def test_request_iterators(kind, ending, anyio_backend):
-    """What a request iterator raises is raised by its own call, whichever task runs it; the channel lives on."""
+async def test_request_iterator_exception_fails_only_its_own_call(kind, ending, anyio_backend):
     end = raising(ending, anyio_backend)
 
     def requests():
@@ -148,8 +147,7 @@ async def test_request_iterators(kind, ending, anyio_backend):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("hook", ["before", "after", "send", "receive"])
-async def test_interceptors_and_their_hooks(hook, ending, anyio_backend):
-    """The user's call raises it, a status as an RpcError; all others go on."""
+async def test_client_interceptor_or_hook_exception_fails_only_its_own_call(hook, ending, anyio_backend):
     end = raising(ending, anyio_backend)
 
     async def hooked(message):
@@ -180,8 +178,7 @@ async def test_interceptors_and_their_hooks(hook, ending, anyio_backend):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_on_end_hooks(ending, anyio_backend, caplog):
-    """A hook that fails when the call is over is logged, and the others are told."""
+async def test_failing_client_on_end_hook_is_logged_and_other_hooks_still_run(ending, anyio_backend, caplog):
     end, told = raising(ending, anyio_backend), []
 
     async def interceptor(call, go_on):
@@ -205,8 +202,7 @@ async def test_on_end_hooks(ending, anyio_backend, caplog):
     [SendRequest, SendMessage, RecvInitialMetadata, RecvMessage, RecvTrailingMetadata],
     ids=lambda e: e.__name__,
 )
-async def test_listeners(event, ending, anyio_backend):
-    """The user's call raises what a listener of it raises."""
+async def test_client_event_listener_exception_reaches_the_caller(event, ending, anyio_backend):
     end, poisoned = raising(ending, anyio_backend), []
 
     async def listener(_):
@@ -223,8 +219,7 @@ async def test_listeners(event, ending, anyio_backend):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("way", ["encode", "decode"])
-async def test_codecs(way, ending, anyio_backend):
-    """The user's call raises what the codec raises."""
+async def test_client_codec_exception_reaches_the_caller(way, ending, anyio_backend):
     codec = Codec()
     codec.end = raising(ending, anyio_backend)
 
@@ -235,9 +230,7 @@ async def test_codecs(way, ending, anyio_backend):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_status_details_codecs(ending, anyio_backend, caplog):
-    """Details that cannot be decoded are left out and logged; status and text are told."""
-
+async def test_undecodable_status_details_are_logged_and_the_status_is_kept(ending, anyio_backend, caplog):
     class Broken:
         decode = staticmethod(raising(ending, anyio_backend))
 
@@ -258,8 +251,7 @@ async def test_status_details_codecs(ending, anyio_backend, caplog):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_connectors(ending, anyio_backend):
-    """A connector that fails is UNAVAILABLE for the call that needs it; the next attempt of the channel succeeds."""
+async def test_connector_exception_is_unavailable_and_next_attempt_succeeds(ending, anyio_backend):
     end, attempts = raising(ending, anyio_backend), []
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
@@ -283,8 +275,7 @@ async def test_connectors(ending, anyio_backend):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("way", ["send", "receive", "aclose"])
-async def test_byte_streams(way, ending, anyio_backend, caplog):
-    """What the byte stream of a connector raises ends its connection; the channel makes another one."""
+async def test_byte_stream_exception_closes_connection_and_channel_reconnects(way, ending, anyio_backend, caplog):
     end, made = raising(ending, anyio_backend), []
 
     class Breaking(ByteStream):
@@ -328,8 +319,7 @@ async def test_byte_streams(way, ending, anyio_backend, caplog):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("where", ["resolve", "watch", "stop"])
-async def test_resolvers(where, ending, anyio_backend):
-    """A resolver that fails fails the calls that wait for it, and is asked again; its watch may fail too."""
+async def test_channel_recovers_from_any_resolver_exception(where, ending, anyio_backend):
     end, asked = raising(ending, anyio_backend), []
     with anyio.fail_after(HANG):
         async with Server([Echo()], codec=RawCodec()) as server:
@@ -358,9 +348,7 @@ async def test_resolvers(where, ending, anyio_backend):
 
 
 @pytest.mark.parametrize("made", ["1", bytearray(b"1"), None, 1])
-async def test_a_codec_that_makes_no_bytes(made):
-    """The call says so, and nothing of it reaches the connection."""
-
+async def test_client_codec_returning_non_bytes_raises_encode_error(made):
     class Careless(RawCodec):
         def encode(self, message, message_type):
             return made if message == b"poison" else message

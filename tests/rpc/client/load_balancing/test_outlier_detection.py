@@ -1,4 +1,4 @@
-"""Outlier detection (gRFC A50) on counts alone: who is ejected, for how long, and how many."""
+"""Outlier detection (gRFC A50): ejection rules, times and limits, without I/O."""
 
 from random import Random
 from types import SimpleNamespace
@@ -33,8 +33,7 @@ def traffic(found, *, bad=(), calls=100, failed=90, ok=0):
             record.count(ok=number >= wrong)
 
 
-def test_the_one_bad_of_ten_is_ejected_and_taken_back():
-    """By its rate of success; after 30 s it is tried again, and after a second failure it stays out for 60 s."""
+def test_success_rate_outlier_is_ejected_twice_as_long_the_second_time():
     found, random = outliers(), Random(1)
     traffic(found, bad=["h3"])
     assert found.sweep(10.0, random) == ["h3"]
@@ -49,8 +48,7 @@ def test_the_one_bad_of_ten_is_ejected_and_taken_back():
     assert found.sweep(110.0, random) == ["h3"]
 
 
-def test_what_was_found_is_told():
-    """With the rule, and why one was spared: too many were out, or the settings eject none of them."""
+def test_outlier_sweep_reports_rule_and_reason_for_a_skipped_ejection():
     random = Random(1)
     for options, why in (
         ({}, [None]),
@@ -66,8 +64,7 @@ def test_what_was_found_is_told():
         assert found.found == []
 
 
-def test_good_behaviour_is_remembered():
-    """Each sweep without an ejection takes one off the multiplier, so that the next ejection is short again."""
+def test_ejection_multiplier_decays_to_zero_over_healthy_sweeps():
     found, random = outliers(), Random(1)
     traffic(found, bad=["h3"])
     found.sweep(10.0, random)
@@ -80,8 +77,7 @@ def test_good_behaviour_is_remembered():
     assert found.records["h3"].multiplier == 0, "it never goes below zero"
 
 
-def test_the_longest_ejection():
-    """The time grows by the number of ejections up to ``max_ejection``."""
+def test_ejection_time_is_capped_at_max_ejection():
     found, random = outliers(max_ejection=45.0), Random(1)
     now = 0.0
     for _ in range(3):
@@ -93,8 +89,7 @@ def test_the_longest_ejection():
         assert not found.is_ejected("h3")
 
 
-def test_no_more_than_the_share():
-    """Two are bad and one may be ejected: 10 % of ten."""
+def test_ejections_do_not_exceed_max_ejected_percent():
     found = outliers(failure_percentage=FailurePercentage(), success_rate=None)
     traffic(found, bad=["h3", "h4"])
     assert found.sweep(10.0, Random(1)) == ["h3"]
@@ -108,8 +103,7 @@ def test_no_more_than_the_share():
     assert none.sweep(10.0, Random(1)) == []
 
 
-def test_too_few_calls_or_hosts_say_nothing():
-    """99 calls are not judged where 100 are asked for, and four hosts are not compared where five are."""
+def test_no_host_is_ejected_below_minimum_request_volume_or_host_count():
     found = outliers()
     traffic(found, bad=["h3"], calls=99, failed=90)
     assert found.sweep(10.0, Random(1)) == []
@@ -119,16 +113,14 @@ def test_too_few_calls_or_hosts_say_nothing():
     assert few.sweep(10.0, Random(1)) == []
 
 
-def test_counts_do_not_outlive_their_interval():
-    """60 calls in each of two intervals are not 120 in one."""
+def test_outlier_call_counts_are_reset_at_each_sweep():
     found = outliers()
     for now in (10.0, 20.0):
         traffic(found, bad=["h3"], calls=60)
         assert found.sweep(now, Random(1)) == []
 
 
-def test_all_equally_bad():
-    """Nobody is worse than the mean; by the percentage of failures one is."""
+def test_equally_failing_hosts_are_ejected_only_by_failure_percentage():
     found = outliers()
     traffic(found, ok=90)
     assert found.sweep(10.0, Random(1)) == []
@@ -140,8 +132,7 @@ def test_all_equally_bad():
     assert found.sweep(10.0, Random(1)) == [], "the threshold itself is allowed"
 
 
-def test_enforcement_is_a_chance():
-    """At 0 % nobody is ejected, at 30 % about three in ten of those found."""
+def test_enforcement_percentage_is_the_probability_of_ejection():
     ejected = 0
     for seed in range(500):
         found = outliers(success_rate=SuccessRate(enforcement=30))
@@ -153,8 +144,7 @@ def test_enforcement_is_a_chance():
     assert never.sweep(10.0, Random(1)) == []
 
 
-def test_hosts_come_and_go():
-    """One that stays keeps its record; one that comes back begins anew."""
+def test_ejection_survives_address_updates_unless_the_host_is_removed():
     found = outliers()
     traffic(found, bad=["h3"])
     found.sweep(10.0, Random(1))
@@ -174,8 +164,7 @@ def test_hosts_come_and_go():
         ({"child": OutlierDetection()}, "child is .* any other balancing policy"),
     ],
 )
-def test_bad_settings(options, text):
-    """The error names what, the value, and what is allowed."""
+def test_invalid_outlier_detection_settings_are_rejected_by_name_and_value(options, text):
     with pytest.raises(ConfigurationError, match=text):
         OutlierDetection(**options)
     with pytest.raises(ConfigurationError, match=r"FailurePercentage\.threshold is -1"):
@@ -193,8 +182,7 @@ def test_bad_settings(options, text):
         ([], None, False),
     ],
 )
-def test_what_counts_as_a_failure(headers, trailers, ok):
-    """A call that its server has ended counts by the status in its trailers, and as a failure without one."""
+def test_outlier_detection_counts_only_ok_in_trailers_as_success(headers, trailers, ok):
     counted = []
     backend = Backend("key", ResolvedEndpoint(addresses=(TcpAddress("10.0.0.1", 1),)), None, None)
     backend.record = SimpleNamespace(count=lambda *, ok: counted.append(ok))

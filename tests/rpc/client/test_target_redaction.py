@@ -1,4 +1,4 @@
-"""A password in a target or in the URL of a proxy is in no error, no repr and no record of the log."""
+"""Passwords in targets and proxy URLs appear in no error, repr or log record."""
 
 import logging
 import traceback
@@ -54,8 +54,7 @@ def everything(error):
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("password", PASSWORDS)
-def test_targets_that_are_refused(form, password):
-    """Whatever is wrong with a target, and with its password, the error has the rest of it."""
+def test_invalid_target_error_redacts_the_password(form, password):
     target = form.format(password)
     for take in (
         Channel,
@@ -73,8 +72,7 @@ def test_targets_that_are_refused(form, password):
         assert (caught.value.__cause__, caught.value.__context__) == (None, None)
 
 
-async def test_addresses_of_servers():
-    """Nor has the error of a server."""
+async def test_invalid_listen_address_error_redacts_the_password():
     async with Server([Echo()], codec=RawCodec()) as server:
         for address in (f"https://u:{SECRET}@host:1", f"u:{SECRET}@host:1"):
             with pytest.raises(ConfigurationError) as caught:
@@ -98,8 +96,7 @@ def scheme():
 
 
 @pytest.mark.slow
-async def test_a_target_of_a_user(scheme, caplog):
-    """A resolver of the user's gets the whole target, and no text about the channel or its pool does."""
+async def test_target_password_reaches_a_custom_resolver_but_no_repr_or_log(scheme, caplog):
     caplog.set_level(logging.DEBUG)
     target = f"vault://u:{SECRET}@directory/service"
     seen = []
@@ -116,8 +113,7 @@ async def test_a_target_of_a_user(scheme, caplog):
     assert [text for text in (*seen, caplog.text, *map(str, map(vars, caplog.records))) if SECRET in text] == []
 
 
-async def test_a_proxy(caplog, monkeypatch):
-    """The proxy that does not answer is named without its password, wherever it was given."""
+async def test_unreachable_proxy_error_redacts_the_password(caplog, monkeypatch):
     caplog.set_level(logging.DEBUG)
     proxy = f"http://u:{SECRET}@127.0.0.1:{free_ports(1)[0]}"
     monkeypatch.setenv("https_proxy", proxy)
@@ -131,7 +127,6 @@ async def test_a_proxy(caplog, monkeypatch):
 
 
 @pytest.mark.parametrize("target", ["unix:/run/a@b", "unix:///run/a@b", "UNIX:a@b", "unix-abstract:a@b"])
-def test_the_name_of_a_socket(target):
-    """A path may have an @, and is no password."""
+def test_at_sign_in_a_unix_socket_path_is_not_redacted(target):
     assert without_credentials(target) == target
     assert "a@b" in Channel(target).target

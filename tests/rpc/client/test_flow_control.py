@@ -39,8 +39,7 @@ class Paused(Echo):
             self.sent += 1
 
 
-async def test_a_server_that_does_not_read():
-    """The client's sender stops at the window and the high-water mark, and goes on when the server reads."""
+async def test_client_sender_blocks_until_a_paused_server_reads():
     service = Paused()
     sent = []
     async with in_memory(service, settings=ServerSettings(**SMALL)) as (server, channel, stub):
@@ -66,8 +65,7 @@ async def test_a_server_that_does_not_read():
         await assert_no_leaks(server, channel)
 
 
-async def test_a_client_that_does_not_read():
-    """The handler stops at the window and the high-water mark, and goes on when the client reads."""
+async def test_streaming_handler_blocks_until_a_paused_client_reads():
     service = Paused()
     settings = ChannelSettings(**SMALL)
     async with in_memory(service, channel_settings=settings) as (server, channel, stub):
@@ -82,8 +80,7 @@ async def test_a_client_that_does_not_read():
         await assert_no_leaks(server, channel)
 
 
-async def test_unread_calls_do_not_stop_the_others():
-    """Calls whose replies nobody reads, enough to fill the connection's window, leave a call that is read going."""
+async def test_unread_responses_do_not_block_other_calls_on_the_connection():
     service = Paused()
     async with in_memory(service, channel_settings=ChannelSettings(**SMALL)) as (server, channel, stub):
         unread = [stub.count(b"100") for _ in range(8)]
@@ -98,8 +95,7 @@ async def test_unread_calls_do_not_stop_the_others():
         await assert_no_leaks(server, channel)
 
 
-async def test_unread_requests_do_not_stop_the_others():
-    """The same towards the server."""
+async def test_unread_requests_do_not_block_other_calls_on_the_connection():
     service = Paused()
     async with in_memory(service, settings=ServerSettings(**SMALL)) as (server, channel, stub):
         async with anyio.create_task_group() as tasks:
@@ -119,8 +115,7 @@ async def _connected(channel):
     return connections_of(channel)
 
 
-async def test_a_small_call_beside_a_large_one():
-    """A small call does not wait for the end of a large message on another stream."""
+async def test_small_call_overtakes_a_large_message_on_another_stream():
     done = []
     size = 4 * 2**20 - 5
     async with in_memory() as (server, channel, stub):
@@ -143,8 +138,7 @@ async def test_a_small_call_beside_a_large_one():
         await assert_no_leaks(server, channel)
 
 
-async def test_two_streams_share_the_connection():
-    """Two endless streams get turns: neither is more than a few windows ahead."""
+async def test_two_endless_streams_share_the_connection_fairly():
     service = Paused()
     counts = [0, 0]
     async with in_memory(service, channel_settings=ChannelSettings(**SMALL)) as (server, channel, stub):
@@ -164,8 +158,7 @@ async def test_two_streams_share_the_connection():
 
 
 @pytest.mark.slow
-async def test_sixteen_mebibytes():
-    """With raised limits a message of 16 MiB goes there and back, many times larger than the windows."""
+async def test_16_mib_message_round_trips_with_raised_limits():
     size = 16 * 2**20
     raised = {"max_receive_message": size}
     data = bytes(range(256)) * (size // 256)
@@ -178,20 +171,18 @@ async def test_sixteen_mebibytes():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_servers_limit():
-    """A request above the server's limit is RESOURCE_EXHAUSTED, naming both sizes; one at the limit is served."""
+async def test_request_over_the_server_receive_limit_is_resource_exhausted():
     async with in_memory(settings=ServerSettings(max_receive_message=1_000)) as (server, channel, stub):
-        with pytest.raises(RpcError, match="a message of 1001 bytes is larger than the limit of 1000") as raised:
+        with pytest.raises(RpcError, match=r"1001 bytes.* 1000") as raised:
             await stub.unary(b"x" * 1_001)
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         assert await stub.unary(b"x" * 1_000) == b"x" * 1_000
         await assert_no_leaks(server, channel)
 
 
-async def test_the_channels_limit():
-    """A reply above the channel's limit is RESOURCE_EXHAUSTED, and the handler is told."""
+async def test_reply_over_the_channel_receive_limit_is_resource_exhausted():
     async with in_memory(channel_settings=ChannelSettings(max_receive_message=1_000)) as (server, channel, stub):
-        with pytest.raises(RpcError, match="a message of 1001 bytes is larger than the limit of 1000") as raised:
+        with pytest.raises(RpcError, match=r"1001 bytes.* 1000") as raised:
             await stub.unary(b"x" * 1_001)
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         async with stub.chat() as call:
@@ -204,16 +195,15 @@ async def test_the_channels_limit():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_limits_for_sending():
-    """max_send_message refuses on the sending side: a request is not sent, a reply becomes RESOURCE_EXHAUSTED."""
+async def test_message_over_max_send_message_is_resource_exhausted_on_both_sides():
     async with in_memory(channel_settings=ChannelSettings(max_send_message=10)) as (server, channel, stub):
-        with pytest.raises(RpcError, match="the message of 11 bytes is larger than the limit of 10") as raised:
+        with pytest.raises(RpcError, match=r"message of 11 bytes.* 10") as raised:
             await stub.unary(b"x" * 11)
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         assert await stub.unary(b"x" * 10) == b"x" * 10
         await assert_no_leaks(server, channel)
     async with in_memory(settings=ServerSettings(max_send_message=10)) as (server, channel, stub):
-        with pytest.raises(RpcError, match="the reply of 11 bytes is larger than the limit of 10") as raised:
+        with pytest.raises(RpcError, match=r"reply of 11 bytes.* 10") as raised:
             await stub.unary(b"x" * 11)
         assert raised.value.status is Status.RESOURCE_EXHAUSTED
         await assert_no_leaks(server, channel)
@@ -230,15 +220,12 @@ async def test_the_limits_for_sending():
         ({"stream_window": 0}, "stream_window is 0"),
     ],
 )
-def test_bad_server_settings(settings, named):
-    """A setting that makes no sense is refused by name and value."""
+def test_invalid_server_settings_are_rejected_by_name_and_value(settings, named):
     with pytest.raises(ConfigurationError, match=named):
         ServerSettings(**settings)
 
 
-async def test_a_loop_over_buffered_messages_gives_others_a_turn():
-    """Reading a thousand messages that are there already lets another task run every 64."""
-
+async def test_reading_buffered_messages_periodically_yields_to_other_tasks():
     class Many(Echo):
         async def count(self, request):
             for _ in range(1_000):

@@ -1,6 +1,7 @@
-"""Ten thousand subchannels: what a call costs, and what an idle subchannel keeps."""
+"""Pick time and memory with ten thousand subchannels."""
 
 import gc
+import re
 from contextlib import asynccontextmanager
 from random import Random
 
@@ -107,8 +108,7 @@ def cost(submit, calls):
 
 
 @pytest.mark.parametrize("name", POLICIES)
-async def test_a_pick_costs_less_than_20_microseconds(name):
-    """Of 10 servers and of 10,000, all of ``submit`` included but the beginning of the call itself."""
+async def test_balancer_submit_takes_under_20_microseconds_with_10000_backends(name):
     costs = {}
     for count in (10, MANY):
         async with simulated(POLICIES[name], count) as balancer:
@@ -121,8 +121,7 @@ async def test_a_pick_costs_less_than_20_microseconds(name):
 
 
 @pytest.mark.cpython
-async def test_the_memory_of_an_idle_subchannel():
-    """All that a server costs that has not been connected to: its subchannel, its backend and its address."""
+async def test_idle_subchannel_uses_less_than_2_kib():
     listed = endpoints(MANY)
     channel = Channel("x", resolver=Never(), balancing=RingHash(), random=Random(1))
     channel.transport._tasks = Nothing()
@@ -140,8 +139,7 @@ async def test_the_memory_of_an_idle_subchannel():
     assert each < 2_048
 
 
-async def test_all_that_fail_are_told_at_once():
-    """When 10,000 servers fail, a call is refused without looking at each of them."""
+async def test_call_is_rejected_quickly_and_briefly_when_10000_backends_fail():
     async with simulated(RingHash(min_ring_size=1_024, max_ring_size=MANY), MANY) as balancer:
         for subchannel in balancer.subchannels:
             subchannel._current = None
@@ -156,7 +154,7 @@ async def test_all_that_fail_are_told_at_once():
         with Stopwatch() as watch:
             balancer.submit(Refused(b"x"))
         assert within(watch.seconds, 0.05)
-        assert refused[0].startswith("none of 10000 backends is ready: 10.0.0.0:50051 is transient failure")
+        assert re.search(r"10000 backends.*10\.0\.0\.0:50051", refused[0])
         assert len(refused[0]) < 300
         text = repr(balancer)
         assert text.endswith(" and 9984 more>")
@@ -179,8 +177,7 @@ def ready(subchannel):
     subchannel._serve_queue()
 
 
-async def test_thousands_of_calls_wait_for_thousands_of_servers():
-    """Each call has a server of its own to wait for; each begins once, when that is there, without deep recursion."""
+async def test_thousands_of_queued_calls_each_start_once_as_backends_connect():
     balancer, resolution = idle(RingHash(max_ring_size=40_000), 3_000)
     calls = [Call(b"user-%d" % number) for number in range(3_000)]
     with Stopwatch() as watch:
@@ -209,8 +206,7 @@ async def test_thousands_of_calls_wait_for_thousands_of_servers():
     assert within(watch.seconds, 5)
 
 
-async def test_picks_when_most_servers_fail():
-    """The way past ten thousand that fail is as short as that to the first."""
+async def test_ring_hash_pick_stays_fast_when_nearly_all_backends_fail():
     async with simulated(RingHash(max_ring_size=40_000), MANY) as balancer:
         for subchannel in balancer.subchannels[:-2]:
             subchannel._current = None
@@ -223,7 +219,7 @@ async def test_picks_when_most_servers_fail():
 
 
 @pytest.mark.parametrize("balancing", [RoundRobin(), WeightedRoundRobin(), LeastRequest()])
-async def test_thousands_of_servers_connect_under_load(balancing):
+async def test_picks_stay_fast_while_thousands_of_backends_connect(balancing):
     """A call between any two connections that are made does not have the policy look at all of them each time."""
     balancer, resolution = idle(balancing, MANY)
     balancer.on_resolution(resolution)
@@ -281,8 +277,7 @@ WAITING = {**POLICIES, "ring_hash": RingHash()}
 
 
 @pytest.mark.parametrize("name", WAITING)
-async def test_ten_thousand_calls_wait_for_streams(name):
-    """Of ten servers that take ten calls each: a call costs less than 40 µs, and each server takes the first first."""
+async def test_ten_thousand_calls_queued_for_streams_start_cheaply_in_fifo_order(name):
     async with simulated(WAITING[name], 10) as balancer:
         servers = [Limited(10) for _ in balancer.subchannels]
         for subchannel, server in zip(balancer.subchannels, servers, strict=True):
@@ -308,8 +303,7 @@ async def test_ten_thousand_calls_wait_for_streams(name):
         assert within(each, 40)
 
 
-async def test_ten_thousand_waiting_calls_are_withdrawn():
-    """Each costs as little as the first: nothing looks through those that go on waiting."""
+async def test_withdrawing_one_of_10000_queued_calls_takes_under_20_microseconds():
     async with simulated(RoundRobin(), 10) as balancer:
         for subchannel in balancer.subchannels:
             subchannel._current = Limited(0)

@@ -1,4 +1,4 @@
-"""The pure decisions of the policies: no event loop, no clock, and chance from a seed."""
+"""Picking algorithms of the balancing policies, with a seeded generator and no event loop."""
 
 from collections import Counter
 from itertools import pairwise
@@ -46,8 +46,7 @@ def random():
 
 
 @pytest.mark.parametrize("start", [0, 2, 7])
-def test_turns_are_fair_at_every_moment(start):
-    """After any number of picks no item is ahead of another by more than one."""
+def test_round_robin_pick_counts_never_differ_by_more_than_one(start):
     turns, counts = Cycle("abc", start), Counter(dict.fromkeys("abc", 0))
     first = turns.pick()
     counts[first] += 1
@@ -60,8 +59,7 @@ def test_turns_are_fair_at_every_moment(start):
 # --- weighted round robin ----------------------------------------------------------------------------
 
 
-def test_shares_follow_weights(random):
-    """1,000 picks come within two of what the weights say, whatever their unit."""
+def test_edf_scheduler_picks_in_proportion_to_weights_of_any_scale(random):
     for unit in (1.0, 1e-6, 1e9):
         weights = [unit * weight for weight in (1, 2, 3, 4)]
         shares = EdfScheduler("abcd", weights, random)
@@ -70,8 +68,7 @@ def test_shares_follow_weights(random):
             assert abs(counts[item] - weight) <= 2
 
 
-def test_shares_are_evenly_spread(random):
-    """An item with half of the weight never has a long run of its own; one with a tenth comes regularly."""
+def test_edf_scheduler_interleaves_heavy_and_light_items(random):
     shares = EdfScheduler("abcdef", [5, 1, 1, 1, 1, 1], random)
     picked = "".join(shares.pick() for _ in range(1_000))
     assert "aaaa" not in picked
@@ -80,22 +77,21 @@ def test_shares_are_evenly_spread(random):
         assert max(b - a for a, b in pairwise(places)) <= 14
 
 
-def test_new_schedules_are_not_biased(random):
-    """A schedule that is made again after each pick gives every item about its share all the same."""
+def test_edf_scheduler_rebuilt_after_every_pick_still_follows_weights(random):
     weights = [1.0] * 8 + [2.0] * 4
     counts = Counter(EdfScheduler(range(12), weights, random).pick() for _ in range(20_000))
     heavy = sum(counts[item] for item in range(8, 12)) / 20_000
     assert heavy == pytest.approx(0.5, abs=0.03)
 
 
-def test_weights_that_are_not_known_are_the_mean():
+def test_unknown_backend_weights_default_to_the_mean_of_known_ones():
     """gRFC A58: the mean of the others; with fewer than two there is nothing to compare."""
     assert usable([0, 2, 4]) == [3, 2, 4]
     assert usable([0, 2, 0]) is None
     assert usable([]) is None
 
 
-def test_the_weight_of_a_report():
+def test_reported_weight_is_qps_over_utilization_with_error_penalty():
     """gRFC A58: calls a second over what is in use, and errors count on top."""
     settings = WeightedRoundRobin(blackout=0)
     weight = ReportedWeight()
@@ -110,8 +106,7 @@ def test_the_weight_of_a_report():
         assert weight.now(0.0, settings) == 200, "a report that says nothing is ignored"
 
 
-def test_blackout_and_expiry():
-    """A weight counts 10 s after the first report, until 3 min after the last; a new connection begins anew."""
+def test_reported_weight_applies_only_between_blackout_and_expiry():
     settings, weight = WeightedRoundRobin(), ReportedWeight()
     report = {"utilization": 0.5, "qps": 50, "eps": 0, "penalty": 1.0}
     assert weight.now(0.0, settings) == 0
@@ -139,7 +134,7 @@ class Busy:
         self.active = active
 
 
-def test_two_choices_hardly_ever_take_the_busiest(random):
+def test_least_request_rarely_picks_the_busiest_backend(random):
     """The busiest of ten is chosen only when it is drawn twice: one time in a hundred."""
     items = [Busy(number) for number in range(10)]
     counts = Counter(least_busy(items, random, 2).active for _ in range(20_000))
@@ -148,7 +143,7 @@ def test_two_choices_hardly_ever_take_the_busiest(random):
     assert [counts[n] for n in range(10)] == sorted(counts.values(), reverse=True)
 
 
-def test_two_choices_keep_loads_together(random):
+def test_least_request_keeps_backend_loads_nearly_equal(random):
     """Calls that never end spread over 100 backends with a few of difference, where chance alone would have dozens."""
     items = [Busy() for _ in range(100)]
     for _ in range(10_000):
@@ -171,12 +166,12 @@ def test_two_choices_keep_loads_together(random):
         (b"Nobody inspects the spammish repetition", 0xFBCEA83C8A378BF1),
     ],
 )
-def test_xxh64(data, digest):
+def test_xxh64_matches_published_test_vectors(data, digest):
     """The values that other implementations publish; the last one is longer than a stripe."""
     assert xxh64(data) == digest
 
 
-def test_the_size_of_a_ring():
+def test_hash_ring_has_minimum_size_rounded_up_to_whole_entries_per_host():
     """gRFC A42: the lightest host has a whole number of places, so that there are at least the smallest number."""
     assert len(Ring.of([("a:1", 1.0)], smallest=1_024, largest=4_096)) == 1_024
     assert len(Ring.of([(f"h{n}:1", 1.0) for n in range(10)], smallest=1_024, largest=4_096)) == 1_030
@@ -185,8 +180,7 @@ def test_the_size_of_a_ring():
 
 
 @pytest.mark.slow
-def test_a_ring_gives_shares_by_weight():
-    """Twice the weight, twice the keys, within what 4,096 places allow."""
+def test_hash_ring_distributes_keys_in_proportion_to_weights():
     ring = Ring.of([("a:1", 1.0), ("b:1", 2.0), ("c:1", 1.0)], smallest=4_096, largest=4_096)
     counts = Counter(ring.find(xxh64(b"key %d" % n)) for n in range(20_000))
     for host, part in enumerate((0.25, 0.5, 0.25)):
@@ -206,8 +200,7 @@ def ring_of(names, settings, weight=1.0):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gone", range(10))
-def test_a_host_that_leaves_moves_only_its_share(gone):
-    """Of ten hosts one leaves: its keys move, to all the others, and no other key does; and back when it returns."""
+def test_removing_a_host_from_the_hash_ring_moves_only_its_keys(gone):
     before = ring_of(NAMES, RingHash())
     rest = NAMES[:gone] + NAMES[gone + 1 :]
     after = ring_of(rest, RingHash())
@@ -219,15 +212,14 @@ def test_a_host_that_leaves_moves_only_its_share(gone):
     assert 0.07 < before.share(gone) < 0.13
 
 
-def test_a_ring_of_the_grfc_moves_twice_the_share_at_most():
+def test_fixed_size_ring_moves_at_most_twice_the_share_of_a_removed_host():
     """There the places of all hosts grow when one leaves, because the ring keeps its size."""
     before, after = (ring_of(names, RingHash(places=None)) for names in (NAMES, NAMES[:9]))
     moved = sum(before.find(key) != after.find(key) for key in KEYS) / len(KEYS)
     assert before.share(9) <= moved <= 2.1 * before.share(9)
 
 
-def test_steady_places():
-    """So many for each unit of weight, one at least, and halved while there are too many."""
+def test_ring_entries_per_weight_are_halved_until_the_ring_fits_max_size():
     hosts = [("a:1", 1.0), ("b:1", 2.0), ("c:1", 0.001)]
     assert len(Ring.of(hosts, smallest=1, largest=4_096, places=100)) == 301
     assert len(Ring.of(hosts, smallest=1, largest=300, places=100)) == 151
@@ -236,8 +228,7 @@ def test_steady_places():
     assert len(ring_of([f"h{n}:1" for n in range(5_000)], RingHash())) == 5_000
 
 
-def test_passing_over_hosts():
-    """Without some hosts their keys go to the next ones around the ring, and all others stay."""
+def test_keys_of_excluded_hosts_go_to_the_next_host_on_the_ring():
     ring = ring_of(NAMES, RingHash())
     for live in ({0, 1, 2, 3, 4, 5, 6, 7, 8}, {2, 7}, {5}):
         rest = ring.only(live)
@@ -257,7 +248,7 @@ def test_passing_over_hosts():
 # --- pick first --------------------------------------------------------------------------------------
 
 
-def test_families_alternate():
+def test_address_interleaving_alternates_families_and_drops_duplicates():
     """RFC 8305: the first stays the first, then the other family, each in its own order, nothing twice."""
     six = [TcpAddress("::1", n) for n in range(3)]
     four = [TcpAddress("127.0.0.1", n) for n in range(2)]
@@ -266,8 +257,7 @@ def test_families_alternate():
     assert interleave([UnixAddress("/a"), UnixAddress("/b")]) == [UnixAddress("/a"), UnixAddress("/b")]
 
 
-def test_happy_eyeballs():
-    """Attempts begin 250 ms apart, or at once after a failure; it is lost when all have failed."""
+def test_happy_eyeballs_starts_next_attempt_after_delay_or_on_failure():
     eyeballs = HappyEyeballs(3, 0.25)
     assert eyeballs.due(10.0) == 0
     assert eyeballs.due(10.0) is None
@@ -284,8 +274,7 @@ def test_happy_eyeballs():
 
 
 @pytest.mark.anyio
-async def test_a_race_that_is_given_up_closes_what_it_has_opened():
-    """Also what was opened in the very turn in which nobody wants it any more."""
+async def test_cancelled_connection_race_closes_the_connection_it_just_opened():
     closed = []
     with anyio.CancelScope() as scope:
 
@@ -314,7 +303,7 @@ async def test_a_race_that_is_given_up_closes_what_it_has_opened():
         ([], FAILING, FAILING),
     ],
 )
-def test_aggregation(states, plain, ring):
+def test_channel_state_is_best_backend_state_but_ring_fails_at_two_failures(states, plain, ring):
     """The best of all; and a ring fails with its second failure (gRFC A42)."""
     assert aggregate(Counter(states)) is plain
     assert aggregate_ring(Counter(states)) is ring
@@ -335,8 +324,7 @@ def cost(pick, number=5_000):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [10, 10_000])
-def test_a_pick_costs_less_than_20_microseconds(count, random):
-    """Of ten backends and of ten thousand; the ring of these has 102,400 places at least."""
+def test_picking_algorithms_take_under_20_microseconds_per_pick(count, random):
     items = [Busy(number % 7) for number in range(count)]
     ring = Ring.of([(f"h{n}:1", 1.0) for n in range(count)], smallest=102_400, largest=1_048_576)
     shares = EdfScheduler(items, [1 + number % 5 for number in range(count)], random)
@@ -364,13 +352,12 @@ def test_a_pick_costs_less_than_20_microseconds(count, random):
         (lambda: WeightedRoundRobin(expiry=-1), "expiry is -1; it must be"),
     ],
 )
-def test_bad_settings(make, text):
-    """The error names what, the value, and what is allowed."""
+def test_invalid_balancing_settings_are_rejected_by_name_and_value(make, text):
     with pytest.raises(ConfigurationError, match=text.replace("(", r"\(")):
         make()
 
 
-def test_more_choices_than_ten_are_ten():
+def test_least_request_caps_choices_at_ten():
     """GRFC A48 caps them."""
     assert LeastRequest(choices=50).choices == 10
 
@@ -398,8 +385,7 @@ class Keyed:
 @given(st.lists(st.sampled_from([0.3, 1.0, 1.5, 7.0]), min_size=1, max_size=12), st.randoms(use_true_random=False))
 @settings(max_examples=40)
 @pytest.mark.parametrize("places", [None, 10])
-def test_the_order_of_addresses_does_not_matter_to_a_ring(places, weights, chance):
-    """Two clients that list the same servers in another order send each key to the same one, with places or without."""
+def test_ring_hash_picks_do_not_depend_on_address_order(places, weights, chance):
     hosts = [Host(number, weight) for number, weight in enumerate(weights)]
     keys = [b"%d" % number for number in range(200)]
     found = []

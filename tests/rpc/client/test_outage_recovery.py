@@ -1,4 +1,4 @@
-"""How soon after an outage calls succeed again, on virtual time."""
+"""Recovery time of channels and pools after a server outage, in virtual time."""
 
 from contextlib import asynccontextmanager
 
@@ -110,8 +110,7 @@ async def first_answer(stub, **options):
 @pytest.mark.parametrize("silent", [False, True], ids=["refused", "silent"])
 @pytest.mark.parametrize("breaker", [DEFAULT, None], ids=["breaker", "no breaker"])
 @pytest.mark.parametrize("length", LENGTHS)
-async def test_calls_during_an_outage(length, breaker, silent):
-    """However long it was and however connections failed, a call succeeds within ten seconds of the node's return."""
+async def test_pooled_calls_succeed_within_ten_seconds_after_any_outage(length, breaker, silent):
     async with node() as there, pooled(there, breaker=breaker) as (pool, stub):
         assert await stub.unary(b"x") == b"x"
         await there.leave(silent=silent)
@@ -122,8 +121,7 @@ async def test_calls_during_an_outage(length, breaker, silent):
 
 
 @pytest.mark.parametrize("length", LENGTHS)
-async def test_no_call_during_an_outage(length):
-    """The first call after it makes a connection and succeeds."""
+async def test_first_pooled_call_after_an_unnoticed_outage_succeeds(length):
     async with node() as there, pooled(there) as (_, stub):
         assert await stub.unary(b"x") == b"x"
         await there.leave()
@@ -134,8 +132,7 @@ async def test_no_call_during_an_outage(length):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("length", LENGTHS)
-async def test_the_circuit_closes_without_a_caller(length):
-    """A node that is back is found in the background: the first call after that succeeds, however late it comes."""
+async def test_background_probe_reconnects_and_half_opens_the_breaker(length):
     async with node() as there, pooled(there) as (pool, stub):
         await there.leave()
         await calling(stub, length, pause=max(0.2, length / 300))
@@ -148,7 +145,7 @@ async def test_the_circuit_closes_without_a_caller(length):
         assert len(there.network.connects) == connects
 
 
-async def test_a_node_is_looked_for_by_what_the_next_call_takes():
+async def test_call_reuses_the_probes_connection_when_the_old_one_has_expired():
     """A connection that has reached its age meanwhile is not made anew: the call would make another."""
     async with node() as there, pooled(there, breaker=BreakerPolicy(failures=1, isolation=20.0)) as (pool, stub):
         # What the pool has opened is closed at 600, and the next one is too old between two cleanups.
@@ -165,7 +162,7 @@ async def test_a_node_is_looked_for_by_what_the_next_call_takes():
         assert len(there.network.connects) == connects
 
 
-async def test_how_often_a_node_is_looked_for():
+async def test_down_endpoint_is_probed_once_per_isolation_until_long_unused():
     """Once in an isolation, and no more when nobody has called for a while: it may be gone for good."""
     assert probe_module.MAX_UNUSED == 600.0
     async with node() as there, pooled(there) as (pool, stub):
@@ -183,9 +180,7 @@ async def test_how_often_a_node_is_looked_for():
         assert await stub.unary(b"x") == b"x"
 
 
-async def test_a_circuit_that_opens_again():
-    """A node that takes connections and answers no call is left alone again, and found again when it answers."""
-
+async def test_breaker_keeps_isolating_a_hung_server_until_it_responds_again():
     class Sick(Echo):
         well = False
 
@@ -205,8 +200,7 @@ async def test_a_circuit_that_opens_again():
 
 
 @pytest.mark.parametrize("timeout", [0, -1.0])
-async def test_a_call_without_time(timeout):
-    """It asks nobody, so it is no failure of the endpoint, and takes no place among those that try it."""
+async def test_already_expired_call_is_not_counted_by_the_breaker(timeout):
     async with node() as there, pooled(there, breaker=BreakerPolicy(failures=1, probes=1)) as (pool, stub):
         for _ in range(20):
             with pytest.raises(RpcError) as raised:
@@ -244,8 +238,7 @@ async def fail(stub):
         await stub.unary(b"x")
 
 
-async def test_a_delay_on_demand():
-    """A call ends the delay once it has lasted long enough, and waits for the attempt; without that it is refused."""
+async def test_call_cuts_connect_backoff_short_after_the_on_demand_delay():
     eager = BackoffPolicy(initial=100.0, multiplier=1.0, jitter=0.0, on_demand=20.0)
     for backoff, attempts in ((SLOW, 1), (eager, 2)):
         async with node() as there, channel_to(there, backoff) as channel:
@@ -265,8 +258,7 @@ async def test_a_delay_on_demand():
 
 
 @pytest.mark.parametrize("on_demand", [None, 0.0, 3.0])
-async def test_a_call_that_may_wait(on_demand):
-    """It does not fail in the delay, whose end it waits for, or brings about."""
+async def test_wait_for_ready_call_connects_after_backoff_or_on_demand_delay(on_demand):
     backoff = BackoffPolicy(initial=10.0, multiplier=1.0, jitter=0.0, on_demand=on_demand)
     async with node() as there, channel_to(there, backoff) as channel:
         stub = EchoStub(channel)
@@ -278,8 +270,7 @@ async def test_a_call_that_may_wait(on_demand):
         assert anyio.current_time() - began == pytest.approx(10.0 if on_demand is None else on_demand, abs=0.9)
 
 
-async def test_connecting_now():
-    """connect_now() cuts the delay short, however long it is; it has no effect on what is connected or connecting."""
+async def test_connect_now_skips_backoff_and_is_idempotent():
     async with node() as there, channel_to(there, SLOW) as channel:
         stub = EchoStub(channel)
         await there.leave()
@@ -292,8 +283,7 @@ async def test_connecting_now():
         assert len(there.network.connects) == 2
 
 
-async def test_a_delay_on_demand_behind_a_balancer():
-    """Several addresses: the call that finds all of them failing has them connect, and the next one is answered."""
+async def test_call_triggers_on_demand_reconnect_of_all_failing_backends():
     eager = BackoffPolicy(initial=100.0, multiplier=1.0, jitter=0.0, on_demand=0.0)
     async with node() as there:
 
@@ -312,8 +302,7 @@ async def test_a_delay_on_demand_behind_a_balancer():
             assert await stub.unary(b"x") == b"x"
 
 
-async def test_a_pool_with_an_open_circuit_ends():
-    """Looking for a node is no reason to stay."""
+async def test_pool_closes_while_probing_an_endpoint_with_an_open_breaker():
     async with node() as there:
         async with pooled(there, breaker=BreakerPolicy(failures=1)) as (pool, stub):
             await there.leave(silent=True)

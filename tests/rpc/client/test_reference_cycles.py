@@ -1,4 +1,4 @@
-"""What a call leaves behind at its client is free when it ends, however it ends and whatever stands around it."""
+"""Client calls are freed without the cyclic garbage collector."""
 
 from contextlib import suppress
 
@@ -131,8 +131,7 @@ ENDS = {
 @pytest.mark.cpython
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("around", AROUND)
-async def test_calls_leave_no_cycles(around, end):
-    """With retries, hedges and hooks that know their call as without them."""
+async def test_client_calls_leave_no_reference_cycles(around, end):
     patient = ServerSettings(flood=FloodLimits(resets=10_000))
     site = ChannelFor([Moody()], Codec(), server_settings=patient, **AROUND[around])
     async with site as channel:
