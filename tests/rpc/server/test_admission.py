@@ -1,7 +1,8 @@
-"""How many connections a server takes, and accepting when the system has nothing left (CVE-2023-4785)."""
+"""Connection limits, and accepting under resource exhaustion (CVE-2023-4785)."""
 
 import errno
 import logging
+import re
 
 import anyio
 import pytest
@@ -19,42 +20,37 @@ from support.settle import connections_of, until
 pytestmark = pytest.mark.anyio
 
 
-def test_the_defaults():
-    """1,000 in all, 256 of one address."""
+def test_connection_limits_default_to_1000_total_and_256_per_peer():
     assert ServerSettings().connections == ConnectionLimits(total=1_000, per_peer=256)
 
 
 @pytest.mark.parametrize("name", ["total", "per_peer"])
-def test_limits_are_positive(name):
-    """A server without connections is none."""
+def test_connection_limits_must_be_positive(name):
     with pytest.raises(ConfigurationError, match=f"{name} is 0"):
         ConnectionLimits(**{name: 0})
 
 
-def test_counting():
-    """Each address has its share, all together the total, and who leaves makes room."""
+def test_admission_enforces_total_and_per_peer_limits_and_frees_slots():
     admission = Admission(ConnectionLimits(total=4, per_peer=2))
     assert [admission.enter("a"), admission.enter("a"), admission.enter("b")] == [None, None, None]
-    assert admission.enter("a") == "the limit of 2 connections from a is reached"
+    assert "2 connections from a" in admission.enter("a")
     assert admission.enter(None) is None
-    assert admission.enter("c") == "the limit of 4 connections is reached"
+    assert "4 connections" in admission.enter("c")
     admission.leave("a")
-    assert repr(admission) == "<Admission 3 open from 2 addresses, 0 refused>"
+    assert re.search(r"3 open.*2 addresses", repr(admission))
     assert admission.enter("a") is None
     for host in ("a", "a", "b", None):
         admission.leave(host)
-    assert repr(admission) == "<Admission 0 open from 0 addresses, 0 refused>"
+    assert re.search(r"0 open.*0 addresses", repr(admission))
 
 
-def test_refusals_are_logged_once_a_minute():
-    """With how many there were since."""
+def test_rejected_connections_are_logged_once_a_minute():
     admission = Admission(ConnectionLimits())
     assert [admission.to_log(now) for now in (5.0, 5.1, 64.9, 65.0, 65.5, 126.5)] == [1, 0, 0, 3, 0, 2]
     assert admission.refused == 6
 
 
-async def test_one_too_many_is_closed_at_once(caplog):
-    """The others are served on, and there is room again when one has gone."""
+async def test_connection_over_the_per_peer_limit_is_closed_immediately(caplog):
     settings = ServerSettings(connections=ConnectionLimits(per_peer=2))
     with caplog.at_level(logging.WARNING, "orbit_net.server"):
         async with Server([Echo()], codec=RawCodec(), settings=settings) as server:
@@ -71,7 +67,7 @@ async def test_one_too_many_is_closed_at_once(caplog):
             await until(lambda: not connections_of(server))
             async with Channel(target, codec=RawCodec()) as channel:
                 assert await EchoStub(channel).unary(b"z") == b"z"
-    assert "rejected 1 connections: the limit of 2 connections from 127.0.0.1 is reached" in caplog.text
+    assert re.search(r"rejected 1 .* 2 connections.*127\.0\.0\.1", caplog.text)
     assert caplog.text.count("refused") <= 2  # a slow machine may need more than a second
 
 

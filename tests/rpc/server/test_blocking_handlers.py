@@ -50,7 +50,7 @@ async def reached(event):
     assert await anyio.to_thread.run_sync(event.wait, 5)
 
 
-async def test_all_four_kinds_run_in_the_given_executor():
+async def test_blocking_handlers_of_all_call_types_run_in_the_given_executor():
     with ThreadPoolExecutor(1, "mine") as executor:
         async with serving(Blocking(), executor=executor) as stub:
             assert await stub.unary(b"") == b"mine_0"

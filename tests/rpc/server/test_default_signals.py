@@ -37,11 +37,11 @@ async def watched():
     return found
 
 
-def test_main_task_watches_both(anyio_backend):
+def test_serve_in_the_main_task_watches_sigint_and_sigterm(anyio_backend):
     assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
 
 
-def test_background_job_of_a_script_watches_both(anyio_backend, monkeypatch):
+def test_serve_watches_both_signals_if_ignored_sigint_was_inherited(anyio_backend, monkeypatch):
     monkeypatch.setattr(INHERITED, True)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     assert anyio.run(watched, backend=anyio_backend) == set(SIGNALS)
@@ -63,7 +63,7 @@ def test_signal_receiver_of_the_program_is_kept(anyio_backend, number, expected)
 
 
 @pytest.mark.parametrize("handler", [signal.default_int_handler, signal.SIG_IGN])
-def test_child_task_watches_none(anyio_backend, handler):
+def test_serve_in_a_child_task_watches_no_signals(anyio_backend, handler):
     signal.signal(signal.SIGINT, handler)
     found = []
 
@@ -78,14 +78,14 @@ def test_child_task_watches_none(anyio_backend, handler):
     assert found == [set()]
 
 
-def test_native_asyncio_task_watches_none():
+def test_serve_in_a_native_asyncio_task_watches_no_signals():
     async def main():
         return await asyncio.create_task(watched())
 
     assert asyncio.run(main()) == set()
 
 
-def test_loop_in_another_thread_watches_none(anyio_backend):
+def test_serve_outside_the_main_thread_watches_no_signals(anyio_backend):
     with anyio.from_thread.start_blocking_portal(anyio_backend) as portal:
         assert portal.call(watched) == set()
 

@@ -1,4 +1,4 @@
-"""Each public coroutine of the server is cancelled at every checkpoint that it has, and everything works on."""
+"""The server stays usable when a public coroutine is cancelled at any checkpoint."""
 
 import anyio
 import pytest
@@ -30,9 +30,7 @@ async def for_a_while(scenario):
         assert knife.cut
 
 
-async def test_listen():
-    """A cancelled listen leaves a server that can listen, and no open socket."""
-
+async def test_server_can_listen_again_after_a_cancelled_listen():
     async def one(knife):
         async with Server([Echo()], codec=RawCodec()) as server:
             await knife(server.listen, "127.0.0.1:0")
@@ -43,9 +41,7 @@ async def test_listen():
 
 
 @pytest.mark.slow
-async def test_serve(tmp_path):
-    """A cancelled serve leaves a server that can be used and closed."""
-
+async def test_server_stays_usable_after_a_cancelled_serve(tmp_path):
     async def one(knife):
         async with Server([Echo()], codec=RawCodec()) as server:
             await knife(server.serve, f"unix:{tmp_path}/s")
@@ -55,8 +51,7 @@ async def test_serve(tmp_path):
     await for_a_while(one)
 
 
-async def test_serve_that_is_started():
-    """``await tasks.start(server.serve, …)`` returns the targets, and cancelling the group ends it."""
+async def test_started_serve_returns_targets_that_outlive_its_cancellation():
     async with Server([Echo()], codec=RawCodec()) as server:
         async with anyio.create_task_group() as tasks:
             [target] = await tasks.start(server.serve, "127.0.0.1:0")
@@ -66,9 +61,7 @@ async def test_serve_that_is_started():
 
 
 @pytest.mark.slow
-async def test_wait_closed():
-    """A cancelled wait_closed can be repeated."""
-
+async def test_cancelled_wait_closed_can_be_repeated():
     async def one(knife):
         async with Server([Echo()], codec=RawCodec()) as server:
             [target] = await server.listen("127.0.0.1:0")
@@ -81,9 +74,7 @@ async def test_wait_closed():
 
 
 @pytest.mark.slow
-async def test_serve_stream():
-    """A cancelled serve_stream closes its byte stream: its client is told, the others go on."""
-
+async def test_cancelled_serve_stream_closes_only_its_own_connection():
     async def one(knife):
         async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
 
@@ -110,9 +101,7 @@ async def test_serve_stream():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("busy", [False, True])
-async def test_drain(busy):
-    """A cancelled drain leaves the server draining: open calls may end, new connections are refused, close ends it."""
-
+async def test_cancelled_drain_lets_open_calls_finish_and_the_server_close(busy):
     async def one(knife):
         async with in_memory() as (server, channel, stub):
             async with stub.chat() as call:
@@ -142,8 +131,7 @@ async def test_drain(busy):
         await at_every_checkpoint(one)
 
 
-async def test_leaving_the_server():
-    """__aexit__ with open connections and handlers: cancelled anywhere, everything has ended when it returns."""
+async def test_cancelled_server_exit_still_ends_all_handlers():
     ended = []
 
     class Endless(Echo):
@@ -221,9 +209,7 @@ async def disturb(scenario, least=1):
     return await at_every_checkpoint(one, least=least)
 
 
-async def test_receiving_a_unary_request():
-    """recv_message of a unary request, cut by a scope of the handler's own, can be repeated."""
-
+async def test_handler_can_repeat_a_cancelled_receive_of_a_unary_request():
     async def scenario(knife, stub):
         async with stub.chat() as other:  # so that the message does not come with the headers
             await other.send_message(b"x")
@@ -234,9 +220,7 @@ async def test_receiving_a_unary_request():
     await disturb(scenario, least=0)
 
 
-async def test_receiving_a_stream():
-    """No message is lost by a recv_message that a scope of the handler's own cut."""
-
+async def test_cancelled_handler_receive_loses_no_streamed_message():
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"receive")
@@ -255,9 +239,7 @@ async def test_receiving_a_stream():
             await assert_no_leaks(server, channel)
 
 
-async def test_sending_to_a_client_that_reads_slowly():
-    """A reply that is cut while it waits for room arrives whole, once."""
-
+async def test_reply_cancelled_under_backpressure_arrives_whole_and_once():
     async def scenario(knife, stub):
         async with stub.chat() as call:
             await call.send_message(b"send")

@@ -124,7 +124,7 @@ with idle_child():
     assert output_of(HEAD + program, str(tmp_path / "lock")) == ["True"]
 
 
-def test_child_counts_from_zero_even_if_another_thread_held_the_locks():
+def test_forked_child_resets_metrics_even_if_another_thread_held_the_locks():
     program = """
 from orbit_net._base.observe.observation import _changing
 from orbit_net.telemetry.registry import COUNTING

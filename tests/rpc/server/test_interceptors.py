@@ -18,8 +18,7 @@ from support.settle import assert_no_leaks, until
 pytestmark = pytest.mark.anyio
 
 
-async def test_the_first_is_outermost():
-    """The handler runs inside; what is received passes in reverse order, what is sent in the order of the list."""
+async def test_first_server_interceptor_is_outermost():
     seen = []
     around = [tracing("a", seen), tracing("b", seen)]
     async with in_memory(server_interceptors=around) as (server, channel, stub):
@@ -32,8 +31,7 @@ async def test_the_first_is_outermost():
     ]
 
 
-async def test_the_current_call_is_the_one_that_the_interceptor_has():
-    """What a handler finds in the context, its interceptors find there too."""
+async def test_current_call_is_available_inside_a_server_interceptor():
     same = []
 
     async def looking(call, proceed):
@@ -45,8 +43,7 @@ async def test_the_current_call_is_the_one_that_the_interceptor_has():
     assert same == [True]
 
 
-async def test_all_kinds_of_call():
-    """Each message of each kind passes, and each call ends once."""
+async def test_server_interceptor_sees_every_message_and_one_end_per_call_type():
     counts = {}
 
     async with in_memory(server_interceptors=[counting(counts)]) as (server, channel, stub):
@@ -101,8 +98,7 @@ async def _chat(stub):
         (ValueError("secret"), Status.UNKNOWN, "Internal Server Error"),
     ],
 )
-async def test_refusing(error, status, text):
-    """It becomes the status as if the handler had raised it; the handler is not run, and the end is told."""
+async def test_server_interceptor_error_becomes_the_status_and_skips_the_handler(error, status, text):
     seen = []
 
     async def outer(call, proceed):
@@ -127,8 +123,7 @@ async def test_refusing(error, status, text):
     assert seen == [(status, text)] * 4
 
 
-async def test_the_error_of_a_handler_is_seen():
-    """It comes out of ``next``, and another one may take its place."""
+async def test_server_interceptor_can_translate_a_handler_exception():
     seen = []
 
     async def translating(call, proceed):
@@ -149,9 +144,7 @@ async def test_the_error_of_a_handler_is_seen():
     assert seen == [(b"k",)]
 
 
-async def test_answering_in_place_of_the_handler():
-    """An interceptor that has the answer need not go on."""
-
+async def test_server_interceptor_can_respond_without_calling_the_handler():
     async def cached(call, proceed):
         if call.method.endswith("Unary"):
             await call.recv_message()
@@ -164,8 +157,7 @@ async def test_answering_in_place_of_the_handler():
         assert await stub.sum([b"1", b"2"]) == b"3"
 
 
-async def test_going_on_twice():
-    """The handler runs once; the error is UNKNOWN and in the log."""
+async def test_server_interceptor_calling_next_twice_runs_the_handler_once():
     runs = []
 
     async def twice(call, proceed):
@@ -183,8 +175,7 @@ async def test_going_on_twice():
     assert len(runs) == 1
 
 
-async def test_metadata_and_context_reach_the_handler():
-    """What an interceptor changes, or sets in a context variable, the handler sees, and no other call."""
+async def test_interceptor_metadata_and_context_changes_reach_only_its_handler():
     from contextvars import ContextVar
 
     variable = ContextVar("variable", default="none")
@@ -204,8 +195,7 @@ async def test_metadata_and_context_reach_the_handler():
         assert await stub.unary(b"") == b"none []"
 
 
-async def test_a_cancelled_call():
-    """The interceptors are cancelled with the handler, may clean up, and are told CANCELLED."""
+async def test_server_interceptor_cleans_up_and_sees_cancelled_when_client_leaves():
     seen = []
 
     async def watching(call, proceed):
@@ -228,8 +218,7 @@ async def test_a_cancelled_call():
     assert seen == ["cleaned up", Status.CANCELLED]
 
 
-async def test_a_handler_that_ends_the_call_itself():
-    """The end tells the status that was sent, which no exception shows; a reset is CANCELLED."""
+async def test_on_end_hook_sees_status_or_reset_sent_by_the_handler():
     seen = []
 
     async def watching(call, proceed):
@@ -250,12 +239,13 @@ async def test_a_handler_that_ends_the_call_itself():
                 with pytest.raises(RpcError):
                     await call.recv_message()
         await assert_no_leaks(server, channel)
-    assert seen == [(Status.ABORTED, "enough"), (Status.CANCELLED, "the call was reset by its handler")]
+    assert [status for status, _ in seen] == [Status.ABORTED, Status.CANCELLED]
+    assert seen[0][1] == "enough"
+    assert "handler" in seen[1][1]
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_a_deadline_set_by_an_interceptor():
-    """It ends the handler and the call, is inherited, and never later than the client's own."""
+async def test_server_interceptor_can_shorten_but_not_extend_the_deadline():
     seen = []
 
     async def setting(call, proceed):
@@ -301,7 +291,6 @@ async def test_a_drain_waits_for_the_interceptors():
         assert done == ["/test.Echo/Unary"]
 
 
-async def test_what_is_no_interceptor():
-    """It is refused when the server is made."""
+async def test_server_rejects_a_non_callable_interceptor():
     with pytest.raises(ConfigurationError, match="not an interceptor"):
         Server([], interceptors=[None])

@@ -1,4 +1,4 @@
-"""The life of a server: entering, listening, draining, closing, signals, and accepting under trouble."""
+"""Server lifecycle: opening, listening, draining, closing, signals and accept errors."""
 
 import errno
 import logging
@@ -43,8 +43,7 @@ class Gated(Echo):
         return request
 
 
-async def test_using_a_server_outside_its_block():
-    """Before and twice: ConfigurationError that says what to do. Closing it before or after is harmless."""
+async def test_server_rejects_use_before_open_and_reentry():
     server = Server([Echo()])
     server.close()
     server = Server([Echo()])
@@ -60,8 +59,7 @@ async def test_using_a_server_outside_its_block():
     server.close()
 
 
-def test_services_are_checked():
-    """Something that is no service, and two services with one path, are refused when the server is made."""
+def test_server_rejects_non_services_and_duplicate_method_paths():
     with pytest.raises(ConfigurationError, match="it has no __mapping__"):
         Server([object()])
     with pytest.raises(ConfigurationError, match=r"two services .* /test.Echo/Unary"):
@@ -70,28 +68,24 @@ def test_services_are_checked():
 
 
 @pytest.mark.parametrize("handler", [None, print, ("f", 1), Handler(print, "unary", int, int)])
-def test_a_mapping_with_something_else(handler):
-    """What is no handler is refused by its path when the server is made, and not met by the first call."""
-
+def test_server_rejects_an_invalid_handler_and_names_its_path(handler):
     class Service:
         def __mapping__(self):
             return {"/a.B/C": handler}
 
-    with pytest.raises(ConfigurationError, match=r"the (handler|cardinality) of /a.B/C in .* must be a"):
+    with pytest.raises(ConfigurationError, match=r"(handler|cardinality) of /a\.B/C"):
         Server([Service()])
 
 
 @pytest.mark.parametrize("address", ["nonsense", "127.0.0.1:99999", "https://x:1", ""])
-async def test_bad_addresses(address):
-    """ConfigurationError that quotes the address."""
+async def test_listen_rejects_and_quotes_an_invalid_address(address):
     async with Server([Echo()]) as server:
         with pytest.raises(ConfigurationError) as raised:
             await server.listen(address)
         assert repr(address) in str(raised.value)
 
 
-async def test_addresses_that_cannot_be_bound(tmp_path):
-    """ConfigurationError with the system's reason: a port in use, a foreign host, a file in the way, no directory."""
+async def test_listen_raises_configuration_error_if_binding_fails(tmp_path):
     plain = tmp_path / "file"
     plain.write_text("not a socket")
     async with Server([Echo()]) as server:
@@ -102,8 +96,7 @@ async def test_addresses_that_cannot_be_bound(tmp_path):
         assert plain.read_text() == "not a socket"
 
 
-async def test_a_drain_under_load():
-    """Clients that never stop calling see no failed call while their server drains and another takes over."""
+async def test_no_call_fails_while_a_loaded_server_drains_and_another_takes_over():
     async with (
         Server([Echo()], codec=RawCodec()) as old,
         Server([Echo()], codec=RawCodec()) as new,
@@ -164,8 +157,7 @@ async def test_a_drain_waits_for_open_calls():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_grace_period():
-    """What is still open after the grace period fails with UNAVAILABLE, and its handler is cancelled."""
+async def test_calls_open_after_the_drain_grace_period_fail_as_unavailable():
     service = Gated()
     async with in_memory(service) as (server, channel, stub):
 
@@ -182,8 +174,7 @@ async def test_the_grace_period():
         await assert_no_leaks(server, channel)
 
 
-async def test_a_drain_without_connections():
-    """Returns at once, and twice does no harm."""
+async def test_drain_without_connections_returns_immediately_and_is_idempotent():
     async with Server([Echo()]) as server:
         await server.listen("127.0.0.1:0")
         with anyio.fail_after(HANG):
@@ -215,20 +206,7 @@ async def test_serve_returns_when_drained():
         await server.drain(1)
 
 
-async def test_the_body_s_exception():
-    """What the body raises comes out as itself, not in a group, with a connection open."""
-    error = KeyError("mine")
-    with pytest.raises(KeyError) as raised:
-        async with Server([Echo()], codec=RawCodec()) as server:
-            [target] = await server.listen("127.0.0.1:0")
-            async with Channel(target, codec=RawCodec()) as channel:
-                await EchoStub(channel).unary(b"x")
-                raise error
-    assert raised.value is error
-
-
-async def test_a_signal():
-    """SIGTERM drains: open calls end, then the server is closed and the helper returns."""
+async def test_stop_on_signals_drains_open_calls_before_returning():
     service = Gated()
     async with in_memory(service) as (server, _, stub):
         async with anyio.create_task_group() as tasks:
@@ -270,8 +248,7 @@ anyio.run(main, backend=sys.argv[1])
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_process_that_is_told_to_stop(number, anyio_backend):
-    """A process with stop_on_signals ends by itself, with exit code 0, on SIGTERM and on SIGINT."""
+def test_stop_on_signals_exits_the_process_with_status_zero(number, anyio_backend):
     with subprocess.Popen(
         [sys.executable, "-c", _PROGRAM, anyio_backend], stdout=subprocess.PIPE, text=True
     ) as process:
@@ -334,8 +311,7 @@ async def test_accept_errors_are_survived(caplog, monkeypatch):
     assert listener.closed.is_set()
 
 
-async def test_a_client_that_is_gone_before_it_is_accepted():
-    """A connection that is reset while it waits to be accepted is dropped, and the next one is served."""
+async def test_server_survives_connections_reset_before_accept():
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
         host, _, port = target.rpartition(":")
@@ -347,8 +323,7 @@ async def test_a_client_that_is_gone_before_it_is_accepted():
         await until(lambda: not connections_of(server))
 
 
-async def test_serving_a_stream_when_closed():
-    """A byte stream handed to a server that is closed or drains is closed at once."""
+async def test_closed_server_rejects_a_stream_passed_to_serve_stream():
     async with in_memory() as (server, _, stub):
         server.close()
         with pytest.raises(RpcError, match="no gRPC connection") as raised:

@@ -30,8 +30,7 @@ class Frugal(Echo):
 
 @pytest.mark.parametrize("compression", [None, "gzip"])
 @pytest.mark.parametrize("late", [False, True])
-async def test_messages_up_to_the_limit_are_taken(compression, late):
-    """A larger one ends the call, plain or inflated; that of the server holds for its other calls."""
+async def test_handler_can_lower_the_message_size_limit_for_its_own_call(compression, late):
     service = Frugal(late=late)
     async with running(service, channel_settings=ChannelSettings(compression=compression)) as (_, _, stub):
         with pytest.raises(RpcError) as caught:
@@ -49,9 +48,7 @@ async def test_messages_up_to_the_limit_are_taken(compression, late):
     assert service.sizes == [100_000, 100_000]
 
 
-async def test_a_message_that_is_on_its_way():
-    """No more of it is waited for."""
-
+async def test_lowered_size_limit_rejects_a_partly_received_message():
     class Late(Frugal):
         async def chat(self, stream):
             while not stream._stream.connection.wire.streams[stream._stream.id].deframer.missing:

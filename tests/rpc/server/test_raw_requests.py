@@ -1,9 +1,12 @@
-"""A server against a client that speaks HTTP/2 frame by frame, right and wrong."""
+"""The server against a frame-level client: valid, malformed, compressed and immediately reset requests."""
+
+import zlib
 
 import anyio
 import pytest
 from hyperframe.frame import DataFrame, GoAwayFrame, HeadersFrame, RstStreamFrame
 
+from orbit_net._rpc.http2 import FloodLimits
 from orbit_net.server import ServerSettings
 from support.echo import Echo
 from support.rawpeer import message, raw_client, request_headers
@@ -13,15 +16,29 @@ pytestmark = pytest.mark.anyio
 
 ONE = message(b"x")
 
+REJECTED = {
+    "method": {"path": "/test.Echo/Missing"},
+    "content-type": {"content_type": "text/html"},
+    "get": {"method": "GET"},
+    "timeout": {"grpc_timeout": "soon"},
+    "metadata": {"x_bin": "%"},
+    "encoding": {"grpc_encoding": "rot13"},
+    "size": {"x": "y" * 17_000},
+    "fine": {},
+    "too late": {"grpc_timeout": "1n"},
+}
 
-async def call(peer, stream_id, *, path="/test.Echo/Unary", body=ONE, **changes):
+TEXT = b"again and again, " * 100
+GZIP = zlib.compress(TEXT, 6, 31)
+
+
+async def call(peer, stream_id, body=ONE, path="/test.Echo/Unary", **changes):
     """Send a request and return its ``(headers, body, trailers)``."""
     await peer.send(peer.headers(stream_id, request_headers(path, **changes)), peer.data(stream_id, body, end=True))
     return await peer.response(stream_id)
 
 
-async def test_a_plain_call():
-    """Headers with content type and accepted encodings, the message, trailers with the status: nothing else."""
+async def test_unary_response_has_exactly_the_expected_headers_and_trailers():
     async with raw_client() as (_, peer):
         headers, body, trailers = await call(peer, 1)
     assert headers == {
@@ -33,7 +50,7 @@ async def test_a_plain_call():
     assert trailers == {"grpc-status": "0"}
 
 
-async def test_te_may_be_missing():
+async def test_request_without_te_header_is_served():
     """A request without te is served, as grpc-go does."""
     async with raw_client() as (_, peer):
         assert (await call(peer, 1, te=None))[2] == {"grpc-status": "0"}
@@ -59,8 +76,7 @@ async def test_te_may_be_missing():
         ({"x_big": "x" * 17_000}, {":status": "200", "grpc-status": "8"}),
     ],
 )
-async def test_rejections(changes, expected):
-    """Each is a trailers-only answer with a content type, and the connection serves the next call."""
+async def test_invalid_request_gets_trailers_only_and_the_connection_survives(changes, expected):
     async with raw_client() as (server, peer):
         headers, body, trailers = await call(peer, 1, **changes)
         assert headers is None
@@ -71,8 +87,7 @@ async def test_rejections(changes, expected):
         await assert_no_leaks(server)
 
 
-async def test_two_messages_where_one_is_due():
-    """UNIMPLEMENTED for a unary request of two messages, and for one of none."""
+async def test_unary_request_with_zero_or_two_messages_is_unimplemented():
     async with raw_client() as (_, peer):
         for stream_id, body in ((1, message(b"a") + message(b"b")), (3, b"")):
             *_, trailers = await call(peer, stream_id, body=body)
@@ -91,8 +106,7 @@ async def test_two_messages_where_one_is_due():
         (b"\0\xff\xff\xff\xff", "8", "larger than the limit of 4194304"),
     ],
 )
-async def test_broken_messages(body, status, text):
-    """The call ends with the status of the fault; the connection goes on."""
+async def test_malformed_request_message_fails_only_its_call(body, status, text):
     async with raw_client() as (server, peer):
         for stream_id, path in ((1, "/test.Echo/Unary"), (3, "/test.Echo/Sum"), (5, "/test.Echo/Chat")):
             *_, trailers = await call(peer, stream_id, path=path, body=body)
@@ -102,8 +116,7 @@ async def test_broken_messages(body, status, text):
         await assert_no_leaks(server)
 
 
-async def test_a_declared_length_is_refused_before_its_bytes():
-    """RESOURCE_EXHAUSTED comes on the five bytes of the prefix, while the request is open; nothing is kept."""
+async def test_oversized_request_is_rejected_at_its_length_prefix():
     async with raw_client(settings=ServerSettings(max_receive_message=100)) as (server, peer):
         await peer.send(peer.headers(1, request_headers()), peer.data(1, b"\0\0\0\0\x65"))
         *_, trailers = await peer.response(1)
@@ -112,9 +125,7 @@ async def test_a_declared_length_is_refused_before_its_bytes():
         await assert_no_leaks(server)
 
 
-async def test_a_server_that_ends_early_says_so():
-    """Trailers, then RST_STREAM(NO_ERROR), when the client has not half-closed."""
-
+async def test_early_response_is_followed_by_rst_stream_no_error():
     class Early(Echo):
         async def chat(self, stream):
             await stream.send_message(b"done")
@@ -146,7 +157,7 @@ async def test_streams_above_the_limit_are_refused():
         assert {(await peer.response(stream_id))[2]["grpc-status"] for stream_id in (1, 3)} == {"0"}
 
 
-async def test_a_slot_is_free_when_the_handler_has_ended():
+async def test_reset_stream_holds_its_slot_until_the_handler_ends():
     """A reset stream counts while its handler runs, up to twice the limit (CVE-2023-44487)."""
     gate, begun = anyio.Event(), []
 
@@ -192,8 +203,7 @@ async def test_rapid_reset_ends_the_connection():
         (b"SSH-2.0-OpenSSH_9.6\r\n", b"does not speak HTTP/2"),
     ],
 )
-async def test_clients_that_speak_something_else(data, named):
-    """GOAWAY(PROTOCOL_ERROR) with the reason, then the connection is closed."""
+async def test_non_http2_client_gets_goaway_naming_its_protocol(data, named):
     from orbit_net.server import Server
     from support.memory import memory_pair
     from support.rawpeer import RawPeer
@@ -210,8 +220,7 @@ async def test_clients_that_speak_something_else(data, named):
     assert named in goaway.additional_data
 
 
-async def test_a_stream_error_leaves_the_other_calls():
-    """DATA after the end of a request resets that stream; a call beside it is answered."""
+async def test_stream_error_does_not_affect_other_calls():
     gate = anyio.Event()
 
     class Waiting(Echo):
@@ -230,8 +239,7 @@ async def test_a_stream_error_leaves_the_other_calls():
         await assert_no_leaks(server)
 
 
-async def test_the_client_goes_away():
-    """End of stream cancels the handlers that still run, and they are awaited."""
+async def test_client_disconnect_cancels_running_handlers():
     begun, ended = [], []
 
     class Waiting(Echo):
@@ -251,9 +259,7 @@ async def test_the_client_goes_away():
         await assert_no_leaks(server)
 
 
-async def test_an_expired_timeout_on_arrival():
-    """The smallest timeout is enforced by the server alone: DEADLINE_EXCEEDED."""
-
+async def test_request_expired_on_arrival_is_deadline_exceeded():
     class Waiting(Echo):
         async def unary(self, request):
             await anyio.sleep_forever()
@@ -284,3 +290,100 @@ async def test_unread_requests_return_their_credit():
         assert not [
             frame for frame in peer.seen if isinstance(frame, (DataFrame, HeadersFrame)) and frame.stream_id % 2 == 0
         ]
+
+
+@pytest.mark.once
+@pytest.mark.slow
+@pytest.mark.parametrize("ended", [False, True])
+@pytest.mark.parametrize("why", REJECTED)
+async def test_rejected_request_reset_in_the_same_read_affects_no_other_call(why, ended, caplog):
+    """What the server would have said is dropped; honest calls before, beside and after it are answered."""
+    limits = ServerSettings(flood=FloodLimits(resets=1_000))
+    async with raw_client(Echo(), settings=limits) as (server, peer):
+        await peer.send(peer.headers(1, request_headers("/test.Echo/Chat")), peer.data(1, message(b"1")))
+        frames = []
+        for number in range(50):
+            stream_id = 3 + 2 * number
+            frames.append(peer.headers(stream_id, request_headers(**REJECTED[why]), end=ended))
+            if not ended:
+                frames.append(peer.data(stream_id, message(b"x")))
+            frames.append(peer.reset(stream_id, 8))
+        await peer.send(b"".join(frame.serialize() for frame in frames))
+        await peer.send(peer.headers(201, request_headers()), peer.data(201, message(b"after"), end=True))
+        headers, body, trailers = await peer.response(201)
+        assert (headers[":status"], body, trailers["grpc-status"]) == ("200", message(b"after"), "0")
+        await peer.send(peer.data(1, b"", end=True))
+        headers, body, trailers = await peer.response(1)
+        assert (body, trailers["grpc-status"]) == (message(b"1"), "0")
+        await assert_no_leaks(server)
+    assert not caplog.records
+
+
+@pytest.mark.once
+async def test_oversized_request_reset_in_the_same_read_affects_no_other_call(caplog):
+    async with raw_client(Echo(), settings=ServerSettings(max_receive_message=10)) as (server, peer):
+        request = [peer.headers(1, request_headers()), peer.data(1, message(b"x" * 100)), peer.reset(1, 8)]
+        await peer.send(b"".join(frame.serialize() for frame in request))
+        await peer.send(peer.headers(3, request_headers()), peer.data(3, message(b"after"), end=True))
+        assert (await peer.response(3))[1] == message(b"after")
+        await assert_no_leaks(server)
+    assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    ("body", "encoding", "status", "text"),
+    [
+        (message(GZIP, flag=1), None, "13", "without a grpc-encoding"),
+        (message(GZIP, flag=1), "identity", "13", "without a grpc-encoding"),
+        (message(GZIP, flag=1), "deflate", "13", "not in the deflate format"),
+        (message(GZIP[:-5], flag=1), "gzip", "13", "truncated"),
+        (message(GZIP * 2, flag=1), "gzip", "13", "followed by other bytes"),
+        (message(zlib.compress(bytes(9_000_000), 9, 31), flag=1), "gzip", "8", "limit of 4194304 bytes after"),
+        (message(TEXT), "snappy", "12", "'snappy' is not supported"),
+    ],
+)
+@pytest.mark.parametrize("path", ["/test.Echo/Unary", "/test.Echo/Count", "/test.Echo/Sum", "/test.Echo/Chat"])
+async def test_undecompressable_request_fails_the_call_but_not_the_connection(path, body, encoding, status, text):
+    async with raw_client() as (server, peer):
+        _, _, trailers = await call(peer, 1, body, path, grpc_encoding=encoding)
+        assert trailers["grpc-status"] == status
+        assert text in trailers["grpc-message"]
+        if status == "12":
+            assert trailers["grpc-accept-encoding"] == "identity,gzip,deflate"
+        assert (await call(peer, 3, message(b"x")))[1] == message(b"x")
+        await assert_no_leaks(server)
+
+
+async def test_disabled_encoding_is_unimplemented_and_accepted_ones_are_listed():
+    async with raw_client(settings=ServerSettings(accept_compression=("deflate",))) as (_, peer):
+        _, _, trailers = await call(peer, 1, message(GZIP, flag=1), grpc_encoding="gzip")
+        assert (trailers["grpc-status"], trailers["grpc-accept-encoding"]) == ("12", "identity,deflate")
+        deflated = message(zlib.compress(TEXT), flag=1)
+        headers, body, _ = await call(peer, 3, deflated, grpc_encoding="deflate")
+        assert body == message(TEXT)
+        assert headers["grpc-accept-encoding"] == "identity,deflate"
+
+
+@pytest.mark.parametrize(
+    ("accept", "encoding"),
+    [(None, None), ("identity", None), ("deflate", None), ("deflate, gzip", "gzip"), ("gzip", "gzip")],
+)
+async def test_response_is_compressed_only_with_an_encoding_the_client_accepts(accept, encoding):
+    async with raw_client(settings=ServerSettings(compression="gzip")) as (_, peer):
+        headers, body, trailers = await call(peer, 1, message(TEXT), grpc_accept_encoding=accept)
+        assert headers.get("grpc-encoding") == encoding
+        assert trailers == {"grpc-status": "0"}
+        assert body[0] == (encoding is not None)
+        assert (zlib.decompress(body[5:], 31) if encoding else body[5:]) == TEXT
+
+
+async def test_unread_request_is_never_decompressed():
+    class Deaf(Echo):
+        async def chat(self, stream):
+            await stream.send_message(b"no thanks")
+
+    async with raw_client(Deaf()) as (server, peer):
+        body = message(b"not gzip", flag=1)
+        answer = await call(peer, 1, body, "/test.Echo/Chat", grpc_encoding="gzip")
+        assert answer[1:] == (message(b"no thanks"), {"grpc-status": "0"})
+        await assert_no_leaks(server)

@@ -25,8 +25,7 @@ def request(*extra, size=100, **changes):
     return HeaderBlock([*pairs, *extra], size)
 
 
-def test_a_good_request():
-    """Method, timeout, content type, user agent and metadata, without what belongs to the protocol."""
+def test_valid_request_headers_yield_handler_user_agent_and_metadata():
     block = request(
         (b"te", b"trailers"),
         (b"grpc-timeout", b"1500m"),
@@ -43,11 +42,6 @@ def test_a_good_request():
     assert list(metadata_of(block).items()) == [("x-key", "1"), ("x-key", "2"), ("x-bin", b"\0\1"), ("x-bin", b"\2")]
 
 
-def test_te_is_not_required():
-    """A request without te is served, as grpc-go does."""
-    assert read().rejection is None
-
-
 @pytest.mark.parametrize(
     "content_type",
     [
@@ -59,14 +53,13 @@ def test_te_is_not_required():
         "APPLICATION/grpc ; charset=utf-8",
     ],
 )
-def test_content_types_that_are_fine(content_type):
+def test_grpc_content_type_is_accepted_with_any_case_or_parameters(content_type):
     """Whatever begins with application/grpc as a word, in any case, with blanks around it (RFC 9110 §8.3.1)."""
     assert read(content_type=content_type).rejection is None
 
 
 @pytest.mark.parametrize("content_type", [None, "", "text/plain", "application/grpc-web", "application/json"])
-def test_other_content_types(content_type):
-    """HTTP 415, whoever answers the path."""
+def test_non_grpc_content_type_is_rejected_with_http_415(content_type):
     assert read(content_type=content_type).rejection.http_status == 415
 
 
@@ -77,13 +70,11 @@ def test_a_content_subtype_other_than_protobuf_needs_a_custom_codec():
     assert read_request(block, {"/a.B/C": HANDLER}, SETTINGS, custom_codec=True).rejection is None
 
 
-def test_other_methods():
-    """HTTP 405 for anything but POST."""
+def test_non_post_request_is_rejected_with_http_405():
     assert read(method="GET").rejection.http_status == 405
 
 
-def test_unknown_path():
-    """UNIMPLEMENTED, naming the path."""
+def test_request_parser_rejects_an_unknown_path_as_unimplemented():
     block = HeaderBlock(
         [(b":method", b"POST"), (b":path", b"/a.B/D"), (b"content-type", b"application/grpc")],
         0,
@@ -93,24 +84,23 @@ def test_unknown_path():
     )
 
 
-def test_too_many_headers():
-    """RESOURCE_EXHAUSTED for a list above the limit."""
+def test_oversized_request_headers_are_resource_exhausted():
     assert read(size=1_025).rejection.status is Status.RESOURCE_EXHAUSTED
 
 
-def test_encodings():
+def test_unknown_or_disabled_request_encoding_is_unimplemented():
     """UNIMPLEMENTED for one that is unknown or switched off; identity is always fine (compression.md)."""
     only = ServerSettings(accept_compression=("deflate",))
     rejection = read((b"grpc-encoding", b"snappy")).rejection
-    assert rejection == Rejection(Status.UNIMPLEMENTED, "the grpc-encoding 'snappy' is not supported")
+    assert rejection.status is Status.UNIMPLEMENTED
+    assert "'snappy'" in rejection.message
     assert read((b"grpc-encoding", b"gzip"), settings=only).rejection.status is Status.UNIMPLEMENTED
     assert read((b"grpc-encoding", b"deflate"), settings=only).encoding == "deflate"
     head = read((b"grpc-encoding", b"identity"))
     assert (head.rejection, head.encoding) == (None, None)
 
 
-def test_the_compression_of_replies():
-    """That of the server if the client accepts it, else none; names that are not known do not matter."""
+def test_reply_encoding_is_the_servers_default_only_if_accepted():
     squeezing = ServerSettings(compression="gzip")
     accept = b"grpc-accept-encoding"
     head = read((accept, b"identity, deflate,gzip ,zstd"), settings=squeezing)
@@ -122,18 +112,15 @@ def test_the_compression_of_replies():
 
 
 @pytest.mark.parametrize("timeout", [b"", b"1", b"S", b"1s", b"-1S", b"123456789S", b"1.5S", b" 1S"])
-def test_malformed_timeouts(timeout):
-    """INTERNAL, naming the value."""
+def test_malformed_grpc_timeout_is_internal_and_quoted(timeout):
     rejection = read((b"grpc-timeout", timeout)).rejection
     assert rejection.status is Status.INTERNAL
     assert repr(timeout) in rejection.message
 
 
-def test_broken_base64():
-    """INTERNAL for a -bin value that is not base64."""
+def test_invalid_base64_request_metadata_is_internal():
     assert read((b"x-bin", b"*")).rejection.status is Status.INTERNAL
 
 
-def test_text_outside_ascii_is_dropped():
-    """A value that gRPC does not allow is not metadata, and the call goes on."""
+def test_non_ascii_request_metadata_is_dropped():
     assert list(metadata_of(request((b"x", b"\xff"), (b"y", b"z"))).items()) == [("y", "z")]

@@ -1,4 +1,4 @@
-"""When the headers of a response leave: when a request is first asked for, at once, or with the first reply."""
+"""The ``response_headers`` setting: the point at which response headers are sent."""
 
 import grpclib.events
 import pytest
@@ -23,8 +23,7 @@ def serving(response_headers):
 
 
 @pytest.mark.parametrize("setting", ["first-request", "at-once"])
-async def test_they_come_before_a_message_was_sent(setting):
-    """A client may wait for the headers before it sends; the call goes on as ever."""
+async def test_client_can_await_response_headers_before_sending_a_message(setting):
     async with in_memory(settings=serving(setting)) as (_, _, stub), stub.chat() as call:
         await call.send_request()
         await call.recv_initial_metadata()
@@ -34,8 +33,7 @@ async def test_they_come_before_a_message_was_sent(setting):
 
 @pytest.mark.parametrize("method", ["Sum", "Chat"])
 @pytest.mark.parametrize("setting", ["first-request", "at-once"])
-async def test_every_kind_of_a_streamed_request_has_them(method, setting):
-    """One reply or many: the headers frame comes while nothing was sent but the request's headers."""
+async def test_streaming_request_gets_a_headers_frame_before_its_first_message(method, setting):
     async with raw_client(settings=serving(setting)) as (_, peer):
         await peer.send(peer.headers(1, request_headers(f"/test.Echo/{method}")))
         frame = await peer.read()
@@ -70,7 +68,7 @@ class Refusing(Echo):
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("method", ["Unary", "Count", "Sum", "Chat"])
 @pytest.mark.parametrize("setting", SETTINGS)
-async def test_a_refusal_is_trailers_alone_where_no_headers_have_left(setting, method, late):
+async def test_error_is_trailers_only_unless_headers_were_already_sent(setting, method, late):
     """With headers before it where a request was asked for, or where they leave at once."""
     streamed = method in ("Sum", "Chat")
     if late and not streamed:
@@ -86,9 +84,7 @@ async def test_a_refusal_is_trailers_alone_where_no_headers_have_left(setting, m
         assert dict(frames[-1].fields)["grpc-status"] == "10"
 
 
-async def test_what_an_interceptor_refuses_is_trailers_alone():
-    """At once means when the handler is called, and not before it is known that it may be."""
-
+async def test_interceptor_rejection_sends_no_initial_metadata_in_at_once_mode():
     async def gate(call, proceed):
         raise GRPCError(Status.UNAUTHENTICATED, "who?")
 
@@ -100,8 +96,7 @@ async def test_what_an_interceptor_refuses_is_trailers_alone():
 
 
 @pytest.mark.parametrize("sent_before", [False, True])
-async def test_late_choices_fail_always_and_say_what_to_do(sent_before):
-    """Whether the request's message was there already or not; with the first reply they are in time."""
+async def test_changing_headers_after_they_were_sent_raises_with_the_remedy(sent_before):
     said = []
 
     class Late(Echo):
@@ -141,9 +136,7 @@ async def test_late_choices_fail_always_and_say_what_to_do(sent_before):
 
 
 @pytest.mark.parametrize("setting", SETTINGS)
-async def test_a_handler_that_only_wants_them_gone_may_say_so(setting):
-    """``send_initial_metadata()`` without metadata has no effect where they have left, until the first reply."""
-
+async def test_empty_send_initial_metadata_is_allowed_until_the_first_reply(setting):
     class Plain(Echo):
         async def chat(self, stream):
             await stream.recv_message()
@@ -157,9 +150,7 @@ async def test_a_handler_that_only_wants_them_gone_may_say_so(setting):
         assert [reply async for reply in call] == [b"1"]
 
 
-async def test_metadata_before_the_first_request_are_in_time():
-    """What the client's metadata decide, a handler sends before it reads."""
-
+async def test_initial_metadata_sent_before_the_first_read_reaches_the_client():
     class Before(Echo):
         async def chat(self, stream):
             await stream.send_initial_metadata(metadata={"x-before": "1"})
@@ -173,8 +164,7 @@ async def test_metadata_before_the_first_request_are_in_time():
         assert await call.recv_message() == b"x"
 
 
-async def test_a_short_call_takes_no_further_write():
-    """Headers, reply and trailers of a request that is whole when it comes leave together."""
+async def test_short_streaming_call_sends_headers_and_reply_in_one_write():
     async with raw_client() as (_, peer):
         chunks = []
         receive = peer.stream.receive
@@ -189,8 +179,7 @@ async def test_a_short_call_takes_no_further_write():
         assert sum(message(b"x") in chunk and b"\x01\x04\0\0\0\x01" in chunk for chunk in chunks) == 1
 
 
-async def test_a_listener_sees_them_once_and_first():
-    """A listener that waits, while another task sends the first message, makes the headers of both."""
+async def test_listener_runs_once_and_can_edit_automatically_sent_headers():
     async with in_memory() as (server, _, stub):
         seen = []
 
@@ -208,7 +197,6 @@ async def test_a_listener_sees_them_once_and_first():
         assert seen == ["headers"]
 
 
-def test_the_setting_is_checked():
-    """Another word is refused."""
+def test_unknown_response_headers_mode_is_rejected():
     with pytest.raises(ConfigurationError, match="response_headers"):
         ServerSettings(response_headers="later")

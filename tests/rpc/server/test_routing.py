@@ -81,7 +81,7 @@ async def test_raw_metadata_has_reserved_keys():
         assert await stub.unary(b"", metadata=RawMetadata({"grpc-trace-bin": b"\0\1"})) == b"\0\1"
 
 
-async def test_tls_applies_to_one_address(site):
+async def test_tls_given_to_listen_applies_only_to_that_address(site):
     async with Server([Echo()], codec=RawCodec()) as server:
         [plain] = await server.listen("127.0.0.1:0")
         [secure] = await server.listen("https://127.0.0.1:0", tls=site.for_server())

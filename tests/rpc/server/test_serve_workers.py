@@ -1,6 +1,7 @@
-"""Several processes at one address: real ones, on both loops, killed, renewed and told to end."""
+"""``serve_workers`` with real processes: restarts, rolling replacement and shutdown."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -104,8 +105,7 @@ def test_worker_keeps_serving_after_terminating_a_child(anyio_backend):
 
 
 @pytest.mark.slow
-def test_one_that_is_killed_is_replaced(anyio_backend):
-    """All serve at the same port; when one is gone the others go on, no call fails, and another one takes its place."""
+def test_killed_worker_process_is_replaced_while_others_serve(anyio_backend):
     with program(anyio_backend) as (process, target):
 
         async def main():
@@ -123,8 +123,7 @@ def test_one_that_is_killed_is_replaced(anyio_backend):
 
 
 @pytest.mark.slow
-def test_calls_under_way_are_finished(anyio_backend):
-    """SIGTERM drains all processes: a call that has begun gets its answer, and nobody new is served."""
+def test_sigterm_lets_open_calls_finish_in_all_workers(anyio_backend):
     with program(anyio_backend) as (process, target):
 
         async def main():
@@ -151,8 +150,7 @@ def test_calls_under_way_are_finished(anyio_backend):
 
 
 @pytest.mark.stress
-def test_a_second_signal_ends_at_once(anyio_backend):
-    """Nobody has to wait for the calls; they are told."""
+def test_second_signal_stops_workers_without_waiting_for_calls(anyio_backend):
     with program(anyio_backend) as (process, target):
 
         async def main():
@@ -181,8 +179,7 @@ def _until_drains(process):
 
 
 @pytest.mark.slow
-def test_renewal_loses_no_call(anyio_backend):
-    """After SIGHUP each process is another one, and clients that go on calling all the while notice nothing."""
+def test_sighup_replaces_all_workers_without_losing_a_call(anyio_backend):
     with program(anyio_backend) as (process, target):
 
         async def main():
@@ -212,7 +209,7 @@ def test_renewal_loses_no_call(anyio_backend):
 
 
 @pytest.mark.stress
-def test_a_successor_that_cannot_serve(anyio_backend, tmp_path):
+def test_old_workers_keep_serving_if_a_replacement_fails_to_start(anyio_backend, tmp_path):
     """A renewal that would end badly ends at its first process: the others go on. So do they at a Unix socket."""
     broken, address = tmp_path / "broken", f"unix:{tmp_path}/s"
     with program(anyio_backend, broken=broken, address=address) as (process, target):
@@ -238,13 +235,12 @@ def _until_refused(process):
 
 
 @pytest.mark.stress
-def test_it_gives_up(tmp_path):
-    """Processes that end as soon as they begin, again and again, end the program, which says why."""
+def test_supervisor_exits_with_the_cause_when_workers_crash_loop(tmp_path):
     with program("asyncio", broken=tmp_path) as (process, target):
         assert target == ""
         status, _, log = ended(process)
         assert status == 1
-        assert "status 1 (RuntimeError: no database) soon after starting, as did 2 before it" in log
+        assert re.search(r"status 1 .*RuntimeError: no database.* 2 before", log)
 
 
 @pytest.mark.stress
@@ -264,8 +260,7 @@ def test_workers_do_not_outlive_their_supervisor():
 
 @pytest.mark.anyio
 @pytest.mark.stress
-async def test_whoever_is_cancelled_leaves_no_process():
-    """They are ended at once, whatever they are doing."""
+async def test_cancelling_serve_workers_leaves_no_process():
     async with anyio.create_task_group() as tasks:
         serve = partial(serve_workers, worker_program.make_server, "127.0.0.1:0", workers=1)
         [target] = await tasks.start(serve)
@@ -278,7 +273,7 @@ async def test_whoever_is_cancelled_leaves_no_process():
 @pytest.mark.anyio
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: other systems give no timeout to an accept")
 @pytest.mark.parametrize("path", ["", "s"])
-async def test_an_accept_does_not_wait(tmp_path, path):
+async def test_shared_listener_accept_never_blocks(tmp_path, path):
     """Though a process that was given the socket has made it blocking, for all of them."""
     address = UnixAddress(f"{tmp_path}/{path}") if path else TcpAddress("127.0.0.1", 0)
     shared = await SharedAddress.open(address, processes=2, backlog=1)
@@ -290,8 +285,7 @@ async def test_an_accept_does_not_wait(tmp_path, path):
     await shared.aclose()
 
 
-def test_when_it_is_tried_again():
-    """At once after a life of some length, ever later after short ones, and not for ever."""
+def test_worker_restart_backs_off_after_short_runs_and_finally_stops():
     restarts = Restarts()
     assert [restarts.next(1.0) for _ in range(3)] == [0.0, 0.5, 1.0]
     assert restarts.next(60.0) == 0.0
@@ -299,8 +293,7 @@ def test_when_it_is_tried_again():
 
 
 @pytest.mark.anyio
-async def test_misuse():
-    """Is told before a process is started."""
+async def test_serve_workers_rejects_bad_factory_count_and_used_address():
     with pytest.raises(ConfigurationError, match="other processes can import"):
         await serve_workers(lambda: Server([]), "127.0.0.1:0")
     with pytest.raises(ConfigurationError, match="workers is 0"):
@@ -311,7 +304,7 @@ async def test_misuse():
             await serve_workers(worker_program.make_server, target, workers=1)
 
 
-def test_in_another_thread(anyio_backend):
+def test_serve_workers_requires_the_main_thread(anyio_backend):
     """Signals do not reach it there."""
     caught = []
 

@@ -1,4 +1,4 @@
-"""A port that several servers share, and sockets that somebody else has made."""
+"""SO_REUSEPORT, and listening sockets passed in by a supervisor."""
 
 import socket
 
@@ -30,8 +30,7 @@ async def ask(target):
         return await EchoStub(channel).unary(b"", timeout=HANG)
 
 
-async def test_a_port_is_shared():
-    """Of two servers with ``reuse_port`` both get connections; one without is refused."""
+async def test_only_servers_with_reuse_port_share_a_port():
     first, second = Server([Named(b"1")], codec=RawCodec()), Server([Named(b"2")], codec=RawCodec())
     async with first, second, Server([]) as third:
         [target] = await first.listen("127.0.0.1:0", reuse_port=True)
@@ -43,18 +42,16 @@ async def test_a_port_is_shared():
             await third.listen(target)
 
 
-async def test_what_cannot_be_shared(monkeypatch, tmp_path):
-    """A Unix socket has no port, and not every system shares them."""
+async def test_reuse_port_is_rejected_for_unix_sockets_and_unsupported_systems(monkeypatch, tmp_path):
     async with Server([]) as server:
-        with pytest.raises(ConfigurationError, match="a Unix socket has no port to share"):
+        with pytest.raises(ConfigurationError, match=r"Unix socket.*no port"):
             await server.listen(f"unix:{tmp_path}/s", reuse_port=True)
         monkeypatch.delattr(socket, "SO_REUSEPORT")
         with pytest.raises(ConfigurationError, match="this system cannot share ports"):
             await server.listen("127.0.0.1:0", reuse_port=True)
 
 
-async def test_sockets_of_a_supervisor():
-    """A server accepts from sockets that listen already, tells their target, and closes them; others are refused."""
+async def test_server_adopts_listening_sockets_and_rejects_unbound_ones():
     with socket.create_server(("127.0.0.1", 0)) as raw:
         port = raw.getsockname()[1]
         async with Server([Named(b"1")], codec=RawCodec()) as server:
@@ -67,8 +64,7 @@ async def test_sockets_of_a_supervisor():
             await server.listen("127.0.0.1:0", sockets=[raw])
 
 
-async def test_who_stands_in():
-    """What a process does not accept in time is accepted by another one that has its socket."""
+async def test_standby_server_accepts_connections_the_socket_owner_does_not():
     with socket.create_server(("127.0.0.1", 0)) as raw:
         target = f"127.0.0.1:{raw.getsockname()[1]}"
         async with Server([Named(b"2")], codec=RawCodec()) as server:

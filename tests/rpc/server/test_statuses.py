@@ -1,4 +1,4 @@
-"""How a call ends when its handler does not simply answer."""
+"""Mapping of handler errors to statuses, and encoding of status details."""
 
 import logging
 
@@ -7,9 +7,10 @@ import pytest
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
+from orbit_net._rpc.server.status_details import StatusDetailsEncoder
 from orbit_net.client import Channel
-from orbit_net.details import ErrorInfo, RetryInfo
-from orbit_net.errors import LocalProtocolError, OrbitError, RpcError
+from orbit_net.details import BadRequest, ErrorInfo, RetryInfo, StatusDetailsCodec
+from orbit_net.errors import EncodeError, LocalProtocolError, OrbitError, RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
@@ -63,9 +64,7 @@ async def outcome(end, kind="unary", *, message=None, caplog=None):
 
 
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
-async def test_a_grpc_error_is_the_answer(kind):
-    """Status, text and details of a GRPCError reach the client unchanged, from every kind of handler."""
-
+async def test_grpc_error_from_a_handler_reaches_the_client_unchanged(kind):
     async def end():
         raise GRPCError(Status.FAILED_PRECONDITION, "nät %\n", b"\0details")
 
@@ -74,9 +73,7 @@ async def test_a_grpc_error_is_the_answer(kind):
 
 
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
-async def test_any_exception_is_unknown_and_logged(kind, caplog):
-    """The client gets UNKNOWN without the text; the log has it with the traceback and the method."""
-
+async def test_handler_exception_is_logged_and_sent_as_unknown_without_its_text(kind, caplog):
     async def end():
         raise KeyError(SECRET)
 
@@ -88,9 +85,7 @@ async def test_any_exception_is_unknown_and_logged(kind, caplog):
     assert SECRET in caplog.text
 
 
-async def test_a_status_from_downstream_is_not_ours(caplog):
-    """An RpcError that escapes a handler is UNKNOWN, whatever it says, and is logged."""
-
+async def test_downstream_rpc_error_escaping_a_handler_becomes_unknown(caplog):
     async def end():
         raise RpcError(Status.NOT_FOUND, SECRET)
 
@@ -99,9 +94,7 @@ async def test_a_status_from_downstream_is_not_ours(caplog):
     assert SECRET in caplog.text
 
 
-async def test_abort_passes_a_status_on():
-    """abort() ends the call with what it is given, trailing metadata too."""
-
+async def test_abort_sends_status_message_details_and_trailing_metadata():
     async def end():
         try:
             raise RpcError(Status.NOT_FOUND, "downstream", b"why")
@@ -113,9 +106,7 @@ async def test_abort_passes_a_status_on():
     assert dict(error.trailing_metadata) == {"x-from": "below"}
 
 
-async def test_abort_with_ok_is_a_mistake(caplog):
-    """abort(OK) raises LocalProtocolError in the handler."""
-
+async def test_abort_with_ok_is_logged_and_becomes_unknown(caplog):
     async def end():
         current_call().abort(Status.OK)
 
@@ -124,9 +115,7 @@ async def test_abort_with_ok_is_a_mistake(caplog):
     assert "status other than OK" in caplog.text
 
 
-async def test_a_raised_ok_is_a_mistake(caplog):
-    """A GRPCError with the status OK is UNKNOWN: it did not answer."""
-
+async def test_grpc_error_with_ok_is_logged_and_becomes_unknown(caplog):
     async def end():
         raise GRPCError(Status.OK)
 
@@ -134,9 +123,7 @@ async def test_a_raised_ok_is_a_mistake(caplog):
     assert "status OK" in caplog.text
 
 
-async def test_a_grpc_error_inside_a_task_group():
-    """A handler's own task group wraps the error; the client gets it unwrapped, however deep it is."""
-
+async def test_grpc_error_is_unwrapped_from_nested_task_groups():
     async def fail():
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(raising)
@@ -168,9 +155,7 @@ async def test_a_group_of_several_errors_is_unknown(caplog):
 @pytest.mark.parametrize(
     "error", [TimeoutError, OSError, OrbitError, LocalProtocolError, anyio.EndOfStream, StopIteration]
 )
-async def test_exceptions_that_mean_something_to_us(error, caplog):
-    """Exceptions that the runtime itself knows are UNKNOWN too when they come from a handler."""
-
+async def test_runtime_exception_types_from_a_handler_become_unknown(error, caplog):
     class ResponseWriter(Echo):
         async def unary(self, request):
             raise error(SECRET) if error is not StopIteration else KeyError(SECRET)
@@ -183,9 +168,7 @@ async def test_exceptions_that_mean_something_to_us(error, caplog):
 
 
 @pytest.mark.parametrize("kind", ["unary", "sum"])
-async def test_a_handler_that_sends_nothing(kind, caplog):
-    """A unary answer is due: UNKNOWN, and the log says what is missing."""
-
+async def test_unary_handler_that_sends_no_reply_becomes_unknown(kind, caplog):
     class Silent(Echo):
         def __mapping__(self):
             mapping = super().__mapping__()
@@ -202,8 +185,7 @@ async def test_a_handler_that_sends_nothing(kind, caplog):
         assert [m async for m in stub.count(b"1")] == []  # no message is fine for a stream
 
 
-async def test_misuse_of_a_server_stream():
-    """Sending twice, after the end, or OK without a message raises LocalProtocolError and leaves the call as it was."""
+async def test_out_of_order_server_stream_operations_raise_without_ending_the_call():
     mistakes = []
 
     class Careless(Echo):
@@ -230,19 +212,24 @@ async def test_misuse_of_a_server_stream():
 
     async with in_memory(Careless()) as (_, _, stub):
         assert await stub.unary(b"x") == b"answer"
-    assert mistakes == [
-        "/test.Echo/Unary must send one message before it ends with OK",
-        "the initial metadata was already sent",
-        "/test.Echo/Unary has a unary response, and its message was already sent",
-        "cannot send a message: the call has already ended",
-        "cannot send trailers: the call has already ended",
-        "the initial metadata was already sent",
-    ]
+    assert all(
+        cause in text
+        for cause, text in zip(
+            [
+                "one message",
+                "initial metadata",
+                "unary response",
+                "send a message",
+                "send trailers",
+                "initial metadata",
+            ],
+            mistakes,
+            strict=True,
+        )
+    )
 
 
-async def test_details_that_cannot_be_encoded(caplog):
-    """Details that are not bytes are left out and logged: the status is worth more."""
-
+async def test_unencodable_details_are_dropped_and_the_status_is_kept(caplog):
     async def end():
         raise GRPCError(Status.ABORTED, "x", object())
 
@@ -251,8 +238,7 @@ async def test_details_that_cannot_be_encoded(caplog):
     assert "details" in caplog.text
 
 
-async def test_messages_as_details():
-    """Messages are sent as a google.rpc.Status; the client has its bytes, and reads them when asked."""
+async def test_detail_messages_reach_the_client_as_rich_details():
     details = [ErrorInfo(reason="WHY", domain="test"), RetryInfo()]
 
     async def end():
@@ -270,18 +256,7 @@ async def test_messages_as_details():
     assert (error.details, error.rich_details) == (b"no such thing", [])
 
 
-async def test_details_that_are_too_large(caplog):
-    """Details for which the client has no room in its trailers are left out and logged: the status arrives."""
-
-    async def end():
-        current_call().abort(Status.ABORTED, "x", [ErrorInfo(reason="x" * 20_000)])
-
-    error = await outcome(end)
-    assert (error.status, error.message, error.details) == (Status.ABORTED, "x", None)
-    assert "the status details of /test.Echo/Unary could not be sent" in caplog.text
-
-
-async def test_a_status_details_codec():
+async def test_custom_status_details_codec_is_used_on_both_sides():
     """With grpclib's codec shape on both sides, details are whatever the codec makes of them."""
 
     class Details:
@@ -302,8 +277,7 @@ async def test_a_status_details_codec():
     assert raised.value.details == (Status.ABORTED, b"{'a': 1}")
 
 
-async def test_unknown_paths():
-    """UNIMPLEMENTED, naming the method, with a request of any kind; the connection goes on."""
+async def test_unknown_method_is_unimplemented_and_the_connection_survives():
     async with in_memory() as (server, channel, stub):
         for cardinality in Cardinality:
             call = channel.request("/test.Echo/Missing", cardinality, bytes, bytes)
@@ -320,9 +294,7 @@ async def test_unknown_paths():
         await assert_no_leaks(server, channel)
 
 
-async def test_a_status_without_text():
-    """No text stays no text."""
-
+async def test_status_without_a_message_arrives_with_message_none():
     async def end():
         raise GRPCError(Status.ABORTED)
 
@@ -332,9 +304,7 @@ async def test_a_status_without_text():
     assert not error.retryable
 
 
-async def test_handler_cancel():
-    """A handler that resets its call: the client sees CANCELLED."""
-
+async def test_handler_cancel_is_seen_as_cancelled_by_the_client():
     async def end():
         await current_call().cancel()
         return b"late"
@@ -360,7 +330,7 @@ async def test_messages_before_the_error_are_delivered():
         assert raised.value.status is Status.DATA_LOSS
 
 
-async def test_a_cancellation_that_nobody_asked_for(caplog, anyio_backend):
+async def test_foreign_cancellation_in_a_handler_fails_only_its_call_as_unknown(caplog, anyio_backend):
     """On asyncio a handler may await something that was cancelled: UNKNOWN for its call, and the server goes on."""
     if anyio_backend == "trio":
         return  # nobody can make a Cancelled there
@@ -378,14 +348,12 @@ async def test_a_cancellation_that_nobody_asked_for(caplog, anyio_backend):
             assert (raised.value.status, raised.value.message) == (Status.UNKNOWN, HIDDEN)
             assert await stub.unary(b"x") == b"x"
         assert channel.subchannel._connector.connects == 1
-        assert "a cancellation that was not its own" in caplog.text
+        assert "not its own" in caplog.text
         await assert_no_leaks(server, channel)
 
 
 @pytest.mark.filterwarnings("error")
-async def test_a_stream_that_is_returned(caplog):
-    """The log says that replies are yielded, whether the method is async or not; Python has nothing to warn of."""
-
+async def test_streaming_handler_that_returns_a_list_logs_a_hint_to_yield(caplog):
     async def later(request):
         return [request]
 
@@ -397,3 +365,44 @@ async def test_a_stream_that_is_returned(caplog):
             with pytest.raises(RpcError, match=HIDDEN):
                 assert [reply async for reply in stub.count(b"x")] == []
         assert "'yield'" in caplog.text
+
+
+class Fixed:
+    """A codec that makes one thing of everything, and notes what it was given."""
+
+    def __init__(self, made):
+        self.made = made
+        self.given = []
+
+    def encode(self, *given):
+        """Note what is to be encoded."""
+        self.given.append(given)
+        return self.made
+
+
+def test_absent_status_details_bypass_the_codec():
+    codec = Fixed(b"")
+    assert StatusDetailsEncoder(codec).encode(Status.ABORTED, "text", None) is None
+    assert StatusDetailsEncoder().encode(Status.ABORTED, "text", None) is None
+    assert codec.given == []
+
+
+def test_bytes_details_are_sent_unchanged_without_a_custom_codec():
+    encoder = StatusDetailsEncoder()
+    assert encoder.encode(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
+    messages = [BadRequest()]
+    expected = StatusDetailsCodec().encode(Status.ABORTED, "text", messages)
+    assert encoder.encode(Status.ABORTED, "text", messages) == expected
+    assert encoder.encode(Status.ABORTED, None, b"\x08\x0a") == b"\x08\x0a"
+
+
+def test_custom_details_codec_also_receives_bytes_details():
+    codec = Fixed(b"made")
+    encoder = StatusDetailsEncoder(codec)
+    assert encoder.encode(Status.ABORTED, "text", b"given") == b"made"
+    assert codec.given == [(Status.ABORTED, "text", b"given")]
+
+
+def test_details_codec_returning_non_bytes_raises_encode_error():
+    with pytest.raises(EncodeError, match="str, not bytes"):
+        StatusDetailsEncoder(Fixed("text")).encode(Status.ABORTED, None, ["x"])

@@ -85,8 +85,7 @@ NO_MESSAGES = [ValueError("x"), 7, b"bytes", ["x"], Unprintable()]
 
 
 @given(st.one_of(st.integers(), st.sampled_from(list(Pair)), st.sampled_from(list(Status))))
-def test_a_number_is_a_status_if_it_names_one(value):
-    """Exactly the numbers of the specification, alone or in grpcio's pairs, and our own members as themselves."""
+def test_status_of_accepts_exactly_the_codes_0_to_16(value):
     number = value.value if isinstance(value, Status) else value.value[0] if isinstance(value, Enum) else value
     expected = Status(number) if 0 <= number <= 16 else None
     assert status_of(value) is expected
@@ -102,8 +101,7 @@ def test_each_status_code_of_grpcio_is_the_status_of_its_name():
 @given(
     st.one_of(st.text(), st.binary(), st.floats(), st.booleans(), st.none(), st.tuples(st.integers()), st.decimals())
 )
-def test_nothing_else_is_a_status(value):
-    """Texts, floats, truth values and so on name none, and none of them raises."""
+def test_status_of_returns_none_for_non_integer_values(value):
     assert status_of(value) is None
 
 
@@ -164,14 +162,13 @@ WAYS = ["error", "abort", "trailers"]
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("status", NAMES_NOT_FOUND, ids=repr)
-async def test_what_names_a_status_counts_as_that(status, way, caplog):
-    """Numbers and members of other enums arrive as what they name."""
+async def test_handler_may_give_a_status_as_number_or_foreign_enum(status, way, caplog):
     assert await outcome(ways(status, "x")[way], caplog, errors=0) == (Status.NOT_FOUND, "x")
 
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("status", NAMES_NONE, ids=lambda value: type(value).__name__)
-async def test_what_names_no_status_is_unknown(status, way, caplog):
+async def test_invalid_status_from_a_handler_is_logged_and_becomes_unknown(status, way, caplog):
     """UNKNOWN and one record in the log; never the status of a server that shuts down, so no retry either."""
     assert await outcome(ways(status, "x")[way], caplog, errors=1) == (Status.UNKNOWN, HIDDEN)
 
@@ -179,23 +176,19 @@ async def test_what_names_no_status_is_unknown(status, way, caplog):
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("status", [5, Status.NOT_FOUND])
 @pytest.mark.parametrize("message", NO_MESSAGES, ids=lambda value: type(value).__name__)
-async def test_a_message_that_is_no_text(message, status, way, caplog):
-    """The same for a message that is anything but a str."""
+async def test_non_str_status_message_is_logged_and_becomes_unknown(message, status, way, caplog):
     assert await outcome(ways(status, message)[way], caplog, errors=1) == (Status.UNKNOWN, HIDDEN)
 
 
 @pytest.mark.parametrize("way", ["error", "abort"])
 @pytest.mark.parametrize("status", [0, Status.OK, Pair.OK, http.HTTPStatus.OK], ids=repr)
-async def test_an_error_that_is_ok(status, way, caplog):
-    """An error whose status is OK, by whatever name, is a mistake."""
+async def test_error_with_any_spelling_of_ok_becomes_unknown(status, way, caplog):
     assert await outcome(ways(status, None)[way], caplog, errors=1) == (Status.UNKNOWN, HIDDEN)
 
 
 @pytest.mark.parametrize("metadata", [{"x": 5}, {"": "x"}, {"grpc-status": "0"}, {"x-bin": "x"}, [("x",)], 7, "ab"])
 @pytest.mark.parametrize("way", ["set", "abort", "trailers"])
-async def test_trailing_metadata_that_cannot_be_sent(way, metadata, caplog):
-    """UNKNOWN and one record, whichever way it was given."""
-
+async def test_invalid_trailing_metadata_is_logged_and_becomes_unknown(way, metadata, caplog):
     async def end(call):
         if way == "set":
             call.trailing_metadata = metadata

@@ -30,7 +30,7 @@ async def test_a_mounted_application_sees_the_client_and_the_context_of_the_midd
     assert seen == [("/test.Notes/Write", ("192.0.2.1", 7), "ada")]
 
 
-async def test_it_opens_with_each_lifespan():
+async def test_asgi_application_reopens_with_each_lifespan():
     application, sent = AsgiApplication([Notes()]), []
 
     async def send(event):
@@ -41,7 +41,7 @@ async def test_it_opens_with_each_lifespan():
     assert sent == ["lifespan.startup.complete", "lifespan.shutdown.complete"] * 2
 
 
-async def test_it_opens_at_the_first_request_but_not_after_it_was_closed():
+async def test_asgi_application_opens_on_first_request_unless_closed():
     application, unused = AsgiApplication([Notes()]), AsgiApplication([Notes()])
     async with anyio.create_task_group() as tasks:
         assert (await AsgiClient(application, tasks).post("Write")).status == 200

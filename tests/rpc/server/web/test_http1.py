@@ -72,7 +72,7 @@ async def test_http_1_0_gets_a_stream_without_chunks_and_an_upgrade_is_ignored()
     assert received.endswith(b"connection: close\r\n\r\n" + b"data: {}\n\n" * 2 + b"event: end\ndata: {}\n\n")
 
 
-async def test_a_repeated_head_gets_its_own_body_and_deadline():
+async def test_cached_request_head_gets_its_own_body_and_deadline():
     seen = []
 
     async def hook(call):
@@ -105,7 +105,7 @@ async def test_a_repeated_head_gets_its_own_body_and_deadline():
     ],
     ids=range(3),
 )
-async def test_a_head_like_an_earlier_one_is_still_checked(first, second):
+async def test_request_head_resembling_a_cached_one_is_still_validated(first, second):
     async with web_client("http1") as client:
         for tail, status in ((first, 200), (second, 400)):
             await client.stream.send(HEAD + tail)
@@ -121,7 +121,7 @@ def test_response_headers_cannot_change_the_framing():
             _field_lines([field])
 
 
-async def test_only_a_body_that_will_be_read_is_asked_for():
+async def test_100_continue_is_sent_only_for_a_body_that_will_be_read():
     async with web_client("http1") as client:
         await client.stream.send(HEAD + b"Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
         assert await client.stream.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"

@@ -30,7 +30,7 @@ STREAM = {"content-type": "application/connect+json"}
 
 
 @each_transport
-async def test_unary_calls_with_metadata_and_compression(transport):
+async def test_connect_unary_call_carries_metadata_and_compression(transport):
     async def hook(call):
         assert {"connect-protocol-version", "accept-encoding"}.isdisjoint(call.metadata)
         call.initial_metadata = {"first": call.metadata["x-user"], "content-encoding": "br"}
@@ -48,7 +48,7 @@ async def test_unary_calls_with_metadata_and_compression(transport):
 
 
 @each_transport
-async def test_an_error_has_its_code_message_and_details(transport):
+async def test_connect_error_has_code_message_and_details(transport):
     async def hook(call):
         call.abort(Status.NOT_FOUND, "gone ☺", [RetryInfo()], metadata={"why": "old"})
 
@@ -87,7 +87,7 @@ async def test_grpc_with_json_needs_trailers(transport):
 
 
 @each_transport
-async def test_requests_that_reach_no_handler_say_why(transport):
+async def test_invalid_web_request_gets_an_http_status_and_a_reason(transport):
     notes = Notes()
     async with web_client(transport, notes, Echo()) as client:
         for name, body, headers, status, text in [
@@ -197,7 +197,7 @@ async def test_blocking_handlers_are_served_and_observers_see_each_call(transpor
     assert ended == [Status.OK] * 4 + [Status.UNIMPLEMENTED]
 
 
-async def test_messages_of_google_protobuf_and_handlers_of_a_router():
+async def test_routed_handler_with_google_protobuf_messages_is_served_as_json():
     async def upper(call):
         await call.send_message(StringValue(value=(await call.recv_message()).value.upper()))
 
@@ -226,7 +226,7 @@ async def test_native_grpc_is_served_beside_the_web_protocols():
         {"internal_services": ["*"]},
     ],
 )
-def test_invalid_settings_are_rejected(given):
+def test_invalid_web_settings_are_rejected_by_name(given):
     with pytest.raises(ConfigurationError, match=next(iter(given))):
         WebSettings(**given)
 

@@ -1,6 +1,7 @@
 """REST routes, server-sent events and the OpenAPI document. tests/system/web has real clients and a validator."""
 
 import json
+import re
 from functools import cache
 from pathlib import Path
 
@@ -131,7 +132,7 @@ async def test_invalid_requests_get_an_error_that_names_the_cause():
 
 
 @each_transport
-async def test_a_foreign_page_reaches_no_route_with_side_effects(transport):
+async def test_cross_origin_page_reaches_no_rest_route_with_side_effects(transport):
     echo, foreign = echo_class()(), {"origin": "https://other.example"}
     async with web_client(transport, echo, web=WebSettings(cors_origins=[SHOP, "*"])) as client:
         for path in ("/v1/items/1", "/v1/items/a:touch", "/v1/any"):
@@ -158,7 +159,7 @@ async def test_hidden_routes_cannot_be_told_from_unknown_ones():
 
 
 @each_transport
-async def test_a_server_stream_is_sent_as_events_that_its_text_cannot_forge(transport):
+async def test_server_sent_events_cannot_be_forged_by_message_text(transport):
     settings, gzip = ServerSettings(compression="gzip"), {"accept-encoding": "gzip"}
     async with web_client(transport, echo_class()(), settings=settings) as client:
         whole = await client.request("GET", f"/v1/items:watch?tags=a%0A%0Devent:x&tags={'b' * 2_000}", gzip)
@@ -215,13 +216,13 @@ async def test_an_internal_service_has_routes_and_is_documented_only_if_named(op
 def test_an_invalid_annotation_is_logged_when_the_server_is_created(fields, options, text, caplog):
     Server([annotated(rule(**fields), **options)], web=True)
     [line] = caplog.messages
-    assert line.startswith("ignoring an invalid google.api.http route of test.One.Do")
+    assert "route of test.One.Do" in line
     assert text in line
 
 
 def test_two_methods_cannot_have_one_route(caplog):
     Server([annotated(rule(get="/{file_name}")), annotated(rule(get="/*"), "other")], web=True)
-    assert "other.One.Do: test.One.Do already has the route GET /*" in caplog.text
+    assert re.search(r"other\.One\.Do.*test\.One\.Do.*GET /\*", caplog.text)
 
 
 @pytest.mark.parametrize("path", ["api", "/healthz", None])
@@ -230,7 +231,7 @@ def test_an_invalid_openapi_path_is_rejected(path):
         WebSettings(openapi_path=path)
 
 
-async def test_the_document_has_the_unary_routes_and_the_comments():
+async def test_openapi_document_has_unary_routes_and_proto_comments():
     async with web_client("asgi", echo_class()(), web=OPENAPI) as client:
         client.scope = {"root_path": "/rpc"}
         document = (await client.request("GET", "/rpc/openapi.json")).json

@@ -1,4 +1,4 @@
-"""What a foreign page, a shared connection and oversized input cannot do, on every transport."""
+"""Protection against cross-origin requests, shared identities and oversized input, on every transport."""
 
 import gzip
 import json

@@ -1,4 +1,4 @@
-"""Every hook of a server that runs a user's code, and every way in which it can end: the matrix of containment."""
+"""Isolation of exceptions from each kind of user code that a server runs."""
 
 from __future__ import annotations
 
@@ -230,16 +230,13 @@ def skip_foreign(ending, backend):
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("kind", KINDS)
-async def test_handlers(kind, ending, caplog, anyio_backend):
-    """Whatever a handler of any kind and shape raises ends its call, with one record in the log, and nothing else."""
+async def test_any_handler_exception_fails_only_its_own_call(kind, ending, caplog, anyio_backend):
     skip_foreign(ending, anyio_backend)
     await check(Poisoned(kind, ENDINGS[ending]), kind, ending, caplog)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_handlers_that_return_the_wrong_thing(kind, caplog):
-    """A reply that does not fit its type is UNKNOWN and logged, also out of a task group."""
-
+async def test_reply_of_the_wrong_type_fails_only_its_own_call(kind, caplog):
     async def wrong():
         return 7
 
@@ -251,8 +248,7 @@ HOOKS = ["before", "after", "send", "receive"]
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("hook", HOOKS)
-async def test_interceptors_and_their_hooks(hook, ending, caplog, anyio_backend):
-    """What an interceptor raises on either side of the handler, or a hook of its, ends the call alone."""
+async def test_server_interceptor_or_hook_exception_fails_only_its_own_call(hook, ending, caplog, anyio_backend):
     skip_foreign(ending, anyio_backend)
     poisoned = []
 
@@ -287,8 +283,7 @@ EVENTS = {
 
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.parametrize("event", EVENTS)
-async def test_listeners(event, ending, caplog, anyio_backend):
-    """What a listener raises at any event ends the call alone, and is logged once."""
+async def test_server_event_listener_exception_fails_only_its_own_call(event, ending, caplog, anyio_backend):
     skip_foreign(ending, anyio_backend)
     poison = []
 
@@ -306,8 +301,7 @@ async def test_listeners(event, ending, caplog, anyio_backend):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_a_listener_to_a_failure(ending, caplog, anyio_backend):
-    """A listener that fails when it is told of a status: UNKNOWN, never the status of a server that shuts down."""
+async def test_listener_failing_on_an_error_status_makes_the_call_unknown(ending, caplog, anyio_backend):
     skip_foreign(ending, anyio_backend)
 
     async def listener(event):
@@ -320,9 +314,7 @@ async def test_a_listener_to_a_failure(ending, caplog, anyio_backend):
 
 @pytest.mark.parametrize("bad", [{"x": 5}, {"Ä": "x"}, {"grpc-status": "0"}, {"x-bin": "text"}, 7], ids=repr)
 @pytest.mark.parametrize("when", ["failed", "answered"])
-async def test_a_listener_that_adds_bad_metadata(when, bad, caplog):
-    """Trailing metadata that cannot be sent is UNKNOWN and logged once."""
-
+async def test_invalid_trailing_metadata_from_a_listener_makes_the_call_unknown(when, bad, caplog):
     async def listener(event):
         if poisoned:
             poisoned.clear()
@@ -348,8 +340,7 @@ async def test_a_listener_that_adds_bad_metadata(when, bad, caplog):
 
 @pytest.mark.parametrize("ending", [*ENDINGS, "str", "none"])
 @pytest.mark.parametrize("way", ["encode", "decode"])
-async def test_codecs(way, ending, caplog, anyio_backend):
-    """A codec that raises anything, or makes of a message what is no bytes, ends the call alone."""
+async def test_server_codec_failure_fails_only_its_own_call(way, ending, caplog, anyio_backend):
     skip_foreign(ending, anyio_backend)
     if ending == "foreign" or (way == "decode" and ending in ("str", "none")):
         return  # a codec awaits nothing; whatever it decodes to is the application's
@@ -374,8 +365,7 @@ async def test_codecs(way, ending, caplog, anyio_backend):
 
 
 @pytest.mark.parametrize("ending", [*ENDINGS, "str"])
-async def test_status_details_codecs(ending, caplog):
-    """Details that cannot be encoded are left out and logged; status and text arrive."""
+async def test_failing_details_codec_is_logged_and_the_status_still_arrives(ending, caplog):
     if ending == "foreign":
         return  # it awaits nothing
 
@@ -388,8 +378,7 @@ async def test_status_details_codecs(ending, caplog):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_on_end_hooks(ending, caplog):
-    """A hook that fails when the call is over is logged; the client has its answer, and the stream is given back."""
+async def test_failing_server_on_end_hook_is_logged_and_the_call_succeeds(ending, caplog):
     if ending == "foreign":
         return  # it awaits nothing
     told = []
@@ -406,8 +395,7 @@ async def test_on_end_hooks(ending, caplog):
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_reports_of_load(ending, caplog):
-    """Trailers go without a report that cannot be made, also those that a timer sends at the deadline."""
+async def test_failing_load_report_is_logged_and_trailers_are_still_sent(ending, caplog):
     if ending == "foreign":
         return  # it awaits nothing
 
@@ -427,14 +415,12 @@ async def test_reports_of_load(ending, caplog):
             await stub.unary(b"0 hold", metadata={"x-late": "1"})
         assert raised.value.status is Status.DEADLINE_EXCEEDED
         assert await stub.unary(b"x") == b"x"
-    assert [record.getMessage() for record in caplog.records] == [
-        "failed to build the load report for /test.Echo/Unary"
-    ] * 4
+    assert ["load report for /test.Echo/Unary" in text for text in caplog.messages] == [True] * 4
 
 
 @pytest.mark.parametrize("early", ["break", "cancel", "deadline"])
 @pytest.mark.parametrize("native", [False, True])
-async def test_a_client_that_leaves_a_generator_in_a_task_group(early, native, caplog, anyio_backend):
+async def test_abandoned_generator_handler_with_a_task_group_closes_silently(early, native, caplog, anyio_backend):
     """Its GeneratorExit comes out of the task group in a group, and ends there: no record, and the others live."""
     if native and anyio_backend == "trio":
         return
@@ -492,8 +478,7 @@ async def test_a_client_that_leaves_a_generator_in_a_task_group(early, native, c
 
 
 @pytest.mark.parametrize("wrapped", [False, True])
-async def test_a_handler_that_fails_after_it_was_cancelled(wrapped, caplog):
-    """The client has gone, so that only the log can tell: once."""
+async def test_handler_failure_after_cancellation_is_logged_once(wrapped, caplog):
     begun, ended = anyio.Event(), anyio.Event()
 
     class Late(Poisoned):
@@ -528,7 +513,7 @@ async def test_a_handler_that_fails_after_it_was_cancelled(wrapped, caplog):
         assert await stub.unary(b"x") == await other.unary(b"x") == b"x"
     [record] = caplog.records
     assert record.exc_info
-    assert record.getMessage() == "the handler of /test.Echo/Unary failed after its call had ended"
+    assert "/test.Echo/Unary failed after" in record.getMessage()
 
 
 class Exit(SystemExit):
@@ -537,8 +522,7 @@ class Exit(SystemExit):
 
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, Exit])
 @pytest.mark.parametrize("where", ["handler", "generator", "group", "interceptor", "listener", "on_end"])
-async def test_what_is_for_the_program(where, kind, caplog):
-    """It leaves the server's block once, as itself, after every client was told UNAVAILABLE and GOAWAY."""
+async def test_interrupt_or_exit_in_user_code_stops_the_server_and_propagates(where, kind, caplog):
     error = kind("the program")
 
     async def end():

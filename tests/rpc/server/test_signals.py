@@ -85,8 +85,7 @@ def ended(process):
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
-def test_a_plain_serve_ends_in_order(program, number, start):
-    """The block is left, nothing is printed, the exit status is 0, and the handlers are what they were."""
+def test_serve_exits_cleanly_on_signal_and_restores_signal_handlers(program, number, start):
     process, _ = program(start=start)
     process.send_signal(number)
     assert ended(process) == (0, ["restored", "end"], "")
@@ -126,16 +125,14 @@ async def call(target, seconds):
 
 
 @pytest.mark.slow
-def test_calls_under_way_are_finished(program, anyio_backend):
-    """The signal drains; a call that has begun gets its answer."""
+def test_sigint_lets_open_calls_finish(program, anyio_backend):
     process, target = program()
     assert anyio.run(call_across, signal.SIGINT, process, target, backend=anyio_backend) == [b"0.2"]
     assert ended(process) == (0, ["restored", "end"], "")
 
 
 @pytest.mark.slow
-def test_a_second_signal_ends_at_once(program, anyio_backend):
-    """Nobody has to wait for the calls; they are told."""
+def test_second_signal_stops_the_server_without_waiting_for_calls(program, anyio_backend):
     process, target = program()
 
     async def main():
@@ -163,7 +160,7 @@ def test_a_second_signal_ends_at_once(program, anyio_backend):
 @pytest.mark.parametrize(
     "body", ["tasks.start_soon(server.serve, '127.0.0.1:0')", "await server.serve('127.0.0.1:0', signals=())"]
 )
-def test_elsewhere_keyboard_interrupt_reaches_the_program(program, body):
+def test_sigint_raises_keyboard_interrupt_when_serve_watches_no_signals(program, body):
     """A child task may not be all that the program does, and ``()`` is for no signals."""
     process, _ = program(body)
     process.send_signal(signal.SIGINT)
@@ -174,8 +171,7 @@ def test_elsewhere_keyboard_interrupt_reaches_the_program(program, body):
 
 
 @pytest.mark.slow
-def test_a_child_task_obeys_when_it_is_asked_to(program):
-    """Signals that are named are watched in any task."""
+def test_serve_in_a_child_task_watches_explicitly_named_signals(program):
     process, _ = program(
         "from functools import partial\n"
         "        tasks.start_soon(partial(server.serve, '127.0.0.1:0', signals=[signal.SIGINT], grace=1))"
@@ -191,7 +187,7 @@ def alarm():
 
 
 @pytest.mark.anyio
-async def test_a_signal_that_comes_just_before_the_loop_waits():
+async def test_wakeup_fd_stays_set_until_the_last_signal_watch_ends():
     """The system wakes the loop then, as long as anybody watches: a handler alone would have to wait for it."""
     before = alarm()
     with SignalWatch([signal.SIGUSR1]) as first:
@@ -206,8 +202,7 @@ async def test_a_signal_that_comes_just_before_the_loop_waits():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["server", "second"])
-def test_two_servers_of_one_program(program, first):
-    """Each is told, whichever has begun to watch before: several tasks may watch one signal."""
+def test_one_signal_stops_two_servers_in_the_same_process(program, first):
     process, _ = program(
         "from functools import partial\n"
         "        async with Server([Slow()]) as second:\n"
@@ -222,8 +217,7 @@ def test_two_servers_of_one_program(program, first):
 
 
 @pytest.mark.slow
-def test_a_handler_of_the_program_stays(program):
-    """A program that has a handler of its own keeps it, and serve goes on until it is closed."""
+def test_serve_keeps_the_programs_own_sigint_handler(program):
     process, _ = program(
         "signal.signal(signal.SIGINT, lambda *_: os.write(1, b'mine\\n'))\n        await server.serve('127.0.0.1:0')"
     )
@@ -234,8 +228,7 @@ def test_a_handler_of_the_program_stays(program):
 
 
 @pytest.mark.slow
-def test_stop_on_signals_is_enough(program):
-    """Beside it, serve leaves the signals alone."""
+def test_stop_on_signals_beside_serve_exits_cleanly(program):
     process, _ = program(
         "tasks.start_soon(stop_on_signals, server)\n"
         "        await server.serve('127.0.0.1:0')\n"

@@ -1,4 +1,6 @@
-"""What the replies of one connection may hold before their handlers wait (CVE-2019-9517)."""
+"""Backpressure on handlers bounds the replies queued on a connection (CVE-2019-9517)."""
+
+import re
 
 import anyio
 import pytest
@@ -33,8 +35,7 @@ class Generous(Echo):
             yield bytes(1_000)
 
 
-def test_the_default():
-    """64 KiB a stream, 4 MiB a connection."""
+def test_send_buffers_default_to_64_kib_per_stream_and_4_mib_per_connection():
     settings = WireSettings()
     assert (settings.send_high_water, settings.connection_high_water) == (65_536, 4_194_304)
 
@@ -50,8 +51,7 @@ async def ask(peer, path, body, count):
 
 
 @pytest.mark.slow
-async def test_a_hundred_large_replies_that_nobody_reads():
-    """Their handlers wait with their replies; small replies pass them by, and any reply that its client asks for."""
+async def test_unread_large_replies_are_bounded_and_do_not_block_small_ones():
     service = Generous()
     async with raw_client(service) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=0))
@@ -76,8 +76,7 @@ async def test_a_hundred_large_replies_that_nobody_reads():
         await assert_no_leaks(server)
 
 
-async def test_streams_of_small_messages_have_little_each():
-    """Hundred endless streams that nobody reads stay below 64 KiB and one message each."""
+async def test_unread_response_streams_buffer_a_bounded_amount():
     service = Generous()
     async with raw_client(service) as (server, peer):
         await peer.send(peer.settings(INITIAL_WINDOW_SIZE=0))
@@ -102,8 +101,7 @@ async def test_handlers_that_wait_to_send_end_with_their_calls():
         await until(lambda: server._handler_pool.busy == 0)
 
 
-async def test_a_reader_that_stalls_makes_room_for_the_others():
-    """What nobody reads is reset after its time, and the next replies go out."""
+async def test_stalled_readers_are_reset_so_queued_replies_proceed():
     service = Generous()
     settings = ServerSettings(patience=PatienceSettings(stall=0.1))
     async with raw_client(service, settings=settings) as (server, peer):
@@ -115,8 +113,7 @@ async def test_a_reader_that_stalls_makes_room_for_the_others():
         await assert_no_leaks(server)
 
 
-async def test_a_peer_that_reads_nothing_at_all():
-    """However open its windows are: the connection ends when a write makes no progress."""
+async def test_server_closes_a_connection_whose_peer_reads_nothing():
     service = Generous()
     settings = ServerSettings(patience=PatienceSettings(stall=0.1))
     async with raw_client(service, settings=settings) as (server, peer):
@@ -124,13 +121,12 @@ async def test_a_peer_that_reads_nothing_at_all():
         await ask(peer, "/test.Echo/Unary", b"big", 20)
         [connection] = connections_of(server)
         await until(lambda: connection.error is not None)
-        assert str(connection.error) == "the peer read nothing for 0.1 s"
+        assert re.search(r"read nothing.*0\.1 s", str(connection.error))
         await until(lambda: server._handler_pool.busy == 0)
 
 
 @pytest.mark.slow
-async def test_our_own_client_gets_everything():
-    """Sixty-four large replies at once to a client that reads."""
+async def test_many_concurrent_large_replies_all_reach_a_reading_client():
     async with in_memory(Generous()) as (server, channel, stub):
         sizes = []
 

@@ -1,4 +1,4 @@
-"""What a call has held is free when it ends, without the help of the cyclic garbage collector."""
+"""Server calls and their messages are freed without the cyclic garbage collector."""
 
 import gc
 import logging
@@ -160,8 +160,7 @@ async def end_by(how, stub, kind, service):
 
 @pytest.mark.parametrize("how", ["fail", "status", "cancelled", "timeout"])
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
-async def test_nothing_stays_of_a_call(kind, how):
-    """After any number of calls of any end, both sides hold what they held before, and no message."""
+async def test_ended_calls_free_their_objects_without_the_cyclic_collector(kind, how):
     codec = Watched()
     service = Holding(codec)
     site = ChannelFor([service], codec, server_settings=ServerSettings(flood=FloodLimits(resets=10_000)))
@@ -183,8 +182,7 @@ async def test_nothing_stays_of_a_call(kind, how):
 
 
 @pytest.mark.parametrize("kind", ["count", "chat", "unary"])
-async def test_a_reply_that_waits_is_held_once(kind):
-    """What a client does not take is kept as bytes; the messages that they were made of are free while they wait."""
+async def test_reply_under_backpressure_is_held_only_as_bytes(kind):
     size, calls = 300_000, 5
 
     class Streaming(Holding):

@@ -148,16 +148,13 @@ class Contextual(Echo):
         return before.encode()
 
 
-async def test_contexts_are_isolated():
-    """A context variable that one handler sets is not seen by the next."""
+async def test_context_variable_set_by_a_handler_is_invisible_to_the_next():
     async with in_memory(Contextual()) as (_, _, stub):
         for number in range(5):
             assert await stub.unary(b"%d" % number) == b"unset"
 
 
-async def test_contexts_of_handlers_that_alternate():
-    """Two handlers that take turns keep their own values."""
-
+async def test_interleaved_handlers_keep_their_own_context_variables():
     class Alternating(Echo):
         async def chat(self, stream):
             async for message in stream:
@@ -178,8 +175,7 @@ async def test_contexts_of_handlers_that_alternate():
         await two.end()
 
 
-async def test_current_call():
-    """It is the handler's stream, also in a task of the handler, and raises outside."""
+async def test_current_call_works_in_handler_tasks_and_raises_elsewhere():
     seen = []
 
     class Looking(Echo):
@@ -203,9 +199,7 @@ async def test_current_call():
     assert seen == [True, True, ("/test.Echo/Chat", "1", True, "grpc-python-orbit-net")]
 
 
-async def test_trailing_metadata_by_the_current_call():
-    """Trailing metadata holds for a good end and for a bad one."""
-
+async def test_trailing_metadata_of_current_call_is_sent_on_success_and_error():
     class Trailing(Echo):
         async def unary(self, request):
             current_call().trailing_metadata = {"x-trailer": request.decode()}
