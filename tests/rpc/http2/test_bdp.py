@@ -1,4 +1,4 @@
-"""The bandwidth-delay estimate against simulated lines, and what the wire does with it."""
+"""Bandwidth-delay product estimation on simulated links, and the resulting window growth."""
 
 import pytest
 
@@ -28,8 +28,7 @@ def run(estimator, *, bandwidth, delay, seconds, chunk=16_384):
 
 
 @pytest.mark.parametrize(("bandwidth", "delay"), [(100e6, 0.1), (1e9, 0.01), (20e6, 0.3), (125e6, 0.04)])
-def test_a_long_fast_line_is_filled(bandwidth, delay):
-    """The window grows until the line, and not the window, is the limit."""
+def test_bdp_window_grows_to_saturate_a_high_latency_link(bandwidth, delay):
     estimator = BandwidthEstimator(WINDOW)
     assert WINDOW / delay < bandwidth, "the line must not be full from the start"
     rate, _ = run(estimator, bandwidth=bandwidth, delay=delay, seconds=20 * delay)
@@ -37,37 +36,32 @@ def test_a_long_fast_line_is_filled(bandwidth, delay):
     assert estimator.window <= MOST_WINDOW
 
 
-def test_a_short_line_keeps_its_window():
-    """Where the window is not what limits, nothing grows."""
+def test_bdp_window_does_not_grow_on_a_low_latency_link():
     estimator = BandwidthEstimator(WINDOW)
     run(estimator, bandwidth=10e6, delay=0.001, seconds=2.0)
     assert estimator.window == WINDOW
 
 
-def test_the_window_is_bounded():
-    """16 MiB, however long the line; then no more pings are sent."""
+def test_bdp_window_and_probes_stop_at_16_mib():
     estimator = BandwidthEstimator(WINDOW)
     run(estimator, bandwidth=1e9, delay=1.0, seconds=20.0)
     assert estimator.window == 16 * 1_048_576
     assert not estimator.received(2**30, 99.0)
 
 
-def test_no_ping_without_data():
-    """Small messages never cause one; the first comes when 64 KiB have arrived."""
+def test_first_bdp_ping_is_sent_after_64_kib_of_data():
     estimator = BandwidthEstimator(WINDOW)
     assert not any(estimator.received(1_000, number / 10) for number in range(65))
     assert estimator.received(1_000, 6.5)
     assert not estimator.received(2**20, 6.6)
 
 
-def test_an_answer_to_nothing():
-    """An answer without a question says nothing."""
+def test_unsolicited_ping_ack_yields_no_bdp_estimate():
     assert BandwidthEstimator(WINDOW).answered(1.0) is None
 
 
 @pytest.mark.slow
-def test_the_wire_announces_larger_windows():
-    """SETTINGS for the streams, WINDOW_UPDATE for the connection; the peer may use both at once."""
+def test_growing_windows_sends_settings_and_connection_window_update():
     server = started_server()
     server.receive_data(raw.headers(1))
     server.grow_windows(8_388_608)
@@ -82,16 +76,14 @@ def test_the_wire_announces_larger_windows():
     assert server.failure is None
 
 
-def test_a_window_never_shrinks():
-    """A smaller estimate changes nothing."""
+def test_smaller_bdp_estimate_does_not_shrink_the_window():
     server = started_server()
     server.grow_windows(100_000)
     assert server.data_to_send() == b""
     assert server.state.stream_window == server.settings.stream_window
 
 
-def test_each_settings_frame_has_its_acknowledgement():
-    """Acknowledgements that are due are free; one more than was asked for counts as a control frame."""
+def test_settings_acks_for_window_growth_are_expected_and_accepted():
     pair = Pair()
     for size in (1_000_000, 2_000_000, 5_000_000):
         pair.server.wire.grow_windows(size)

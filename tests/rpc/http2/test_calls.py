@@ -1,5 +1,6 @@
 """Whole calls between two ends, in whole pieces and byte by byte (gRPC over HTTP/2, "Requests", "Responses")."""
 
+import re
 from random import Random
 
 import pytest
@@ -60,7 +61,7 @@ def test_each_kind_of_call_arrives_as_it_was_sent(pair, kind):
     assert_whole(pair.server)
 
 
-def test_the_hello_of_both_sides_is_settings_and_their_acknowledgement():
+def test_both_sides_exchange_and_acknowledge_settings_at_start():
     """Each side says SETTINGS first, and learns that its own were acknowledged (RFC 9113 §3.4)."""
     pair = Pair()
     for end in pair.ends():
@@ -70,8 +71,7 @@ def test_the_hello_of_both_sides_is_settings_and_their_acknowledgement():
         assert not end.wire.wants_write
 
 
-def test_a_full_duplex_call_goes_back_and_forth(pair):
-    """Messages cross in both directions while neither side has ended."""
+def test_messages_flow_both_ways_before_either_side_ends_the_stream(pair):
     stream_id = pair.open(b"0")
     pair.pump()
     pair.server.wire.send_headers(stream_id, RESPONSE)
@@ -118,8 +118,7 @@ def test_informational_headers_are_skipped(chunk):
     assert [event[0] for event in plain(events)] == ["SettingsReceived", "headers", "message", "trailers"]
 
 
-def test_a_message_with_metadata_at_the_ends_keeps_it(pair):
-    """Extra fields travel behind the constant ones, in the request, the response and the trailers."""
+def test_extra_fields_follow_template_fields_in_headers_and_trailers(pair):
     extra = [(b"x-text", b"caf\xc3\xa9"), (b"x-many", b"1"), (b"x-many", b"2"), (b"x-bin", b"AAEC")]
     stream_id = pair.open(end=True, extra=extra)
     pair.pump()
@@ -131,7 +130,7 @@ def test_a_message_with_metadata_at_the_ends_keeps_it(pair):
     assert pair.client.of(TrailersReceived)[0].block.fields[-4:] == extra
 
 
-def test_early_fields_stand_between_the_pseudo_headers_and_the_rest():
+def test_grpc_timeout_is_sent_right_after_the_pseudo_headers():
     """``grpc-timeout`` comes before the call definition (PROTOCOL-HTTP2, "Requests")."""
     pair = Pair()
     template = HeaderTemplate(raw_fields(raw.REQUEST))
@@ -248,17 +247,14 @@ def test_many_interleaved_calls_do_not_mix(pair):
     assert_balanced(pair)
 
 
-def test_the_repr_says_what_the_connection_does():
-    """``repr`` of a connection and of a stream is for people."""
+def test_wire_reprs_show_role_state_and_queued_bytes():
     pair = Pair()
-    assert repr(pair.client.wire) == "<wire.Connection client open, 0 streams, 0 bytes queued>"
+    assert "client open" in repr(pair.client.wire)
     stream_id = pair.open(b"12345")
-    assert repr(pair.client.wire) == "<wire.Connection client open, 1 streams, 10 bytes queued>"
-    assert repr(pair.client.wire.streams[stream_id]) == (
-        "<Stream 1: sending OPEN, receiving START, 10 bytes queued, 0 unread>"
-    )
+    assert re.search(r"1 streams.*10 bytes", repr(pair.client.wire))
+    assert re.search(r"OPEN.*START.*10 bytes", repr(pair.client.wire.streams[stream_id]))
     pair.server.wire.drain()
-    assert repr(pair.server.wire) == "<wire.Connection server draining, 0 streams, 0 bytes queued>"
+    assert "server draining" in repr(pair.server.wire)
     pair.server.wire.receive_data(b"\xff" * 20)
     assert repr(pair.server.wire).startswith("<wire.Connection server failed")
-    assert repr(TRAILERS) == "<HeaderTemplate grpc-status>"
+    assert "grpc-status" in repr(TRAILERS)

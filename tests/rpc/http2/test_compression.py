@@ -1,4 +1,4 @@
-"""Compressing and inflating single messages (compression.md; RFC 1950, RFC 1952)."""
+"""Compression and decompression of single messages (compression.md; RFC 1950, RFC 1952)."""
 
 import gzip
 import zlib
@@ -59,8 +59,7 @@ def bomb(encoding, size):
 @pytest.mark.slow
 @given(st.binary(max_size=300), st.integers(1, 400), st.sampled_from(ENCODINGS))
 @fuzz(300)
-def test_what_was_compressed_comes_back(data, times, encoding):
-    """Any message, whether compression gained anything or not; what is smaller is marked."""
+def test_any_message_round_trips_through_compression(data, times, encoding):
     message = data * times
     sent = compress(message, encoding)
     if type(sent) is CompressedMessage:
@@ -71,8 +70,7 @@ def test_what_was_compressed_comes_back(data, times, encoding):
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_messages_that_gain_nothing_stay_as_they_are(encoding):
-    """Small ones are not tried, random ones do not shrink."""
+def test_small_or_incompressible_messages_stay_uncompressed(encoding):
     for message in (b"", b"a" * 63, NOISE):
         assert compress(message, encoding) is message
     assert type(compress(b"a" * 64, encoding)) is CompressedMessage
@@ -81,8 +79,7 @@ def test_messages_that_gain_nothing_stay_as_they_are(encoding):
 @pytest.mark.slow
 @given(st.binary(max_size=200), st.sampled_from([*ENCODINGS, "zstd", None]), st.integers(0, 300))
 @fuzz(500)
-def test_any_bytes_give_a_message_or_one_error(data, encoding, limit):
-    """Garbage, whatever it claims to be, ends in a MessageError and in nothing else."""
+def test_decompressing_arbitrary_bytes_raises_only_message_error(data, encoding, limit):
     result = outcome(data, encoding, limit)
     assert result in FAULTS or len(result) <= limit
 
@@ -90,8 +87,7 @@ def test_any_bytes_give_a_message_or_one_error(data, encoding, limit):
 @pytest.mark.slow
 @given(st.binary(min_size=1, max_size=300), st.data(), st.sampled_from(ENCODINGS))
 @fuzz(300)
-def test_a_changed_byte_gives_a_message_or_one_error(data, draw, encoding):
-    """A valid message with one byte changed."""
+def test_corrupted_compressed_byte_gives_the_original_or_message_error(data, draw, encoding):
     message = bytearray(squeezed(data, encoding))
     message[draw.draw(st.integers(0, len(message) - 1))] ^= draw.draw(st.integers(1, 255))
     result = outcome(bytes(message), encoding, 400)
@@ -100,8 +96,7 @@ def test_a_changed_byte_gives_a_message_or_one_error(data, draw, encoding):
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
 @pytest.mark.parametrize("size", [0, 1, 16_383, 16_384, 16_385, 32_768, 300_000])
-def test_the_limit_is_exact(size, encoding):
-    """As many bytes as allowed pass, one more does not, at the edges of the steps too."""
+def test_decompression_accepts_the_limit_and_rejects_one_byte_more(size, encoding):
     message = squeezed(bytes(size), encoding)
     assert decompress(message, encoding, ENCODINGS, size) == bytes(size)
     if size:
@@ -111,8 +106,7 @@ def test_the_limit_is_exact(size, encoding):
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_inputs_longer_than_one_step(encoding):
-    """Data that hardly shrinks is taken in many pieces."""
+def test_input_spanning_many_decompression_steps_is_restored(encoding):
     message = NOISE * 50 + bytes(100_000)
     assert decompress(squeezed(message, encoding), encoding, ENCODINGS, MIB * 4) == message
 
@@ -120,7 +114,7 @@ def test_inputs_longer_than_one_step(encoding):
 @pytest.mark.slow
 @pytest.mark.cpython
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_a_bomb_costs_no_more_than_the_limit(encoding):
+def test_decompression_bomb_uses_no_more_memory_than_the_limit(encoding):
     """CVE-2024-37168: 1 GiB of zeros under a limit of 4 MiB takes 4 MiB and little time."""
     limit = 4 * MIB
     message = bomb(encoding, 1024 * MIB)
@@ -136,8 +130,7 @@ def test_a_bomb_costs_no_more_than_the_limit(encoding):
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_what_is_cut_short_is_internal(encoding):
-    """Every proper beginning of a message, nothing at all included."""
+def test_truncated_compressed_message_is_internal(encoding):
     message = squeezed(b"some text, some more text", encoding)
     for size in range(len(message)):
         error = fault(message[:size], encoding)
@@ -147,15 +140,13 @@ def test_what_is_cut_short_is_internal(encoding):
 @pytest.mark.parametrize("encoding", ENCODINGS)
 @pytest.mark.parametrize("size", [10, 20_000])
 @pytest.mark.parametrize("rest", [b"\0", b"x" * 40_000])
-def test_trailing_bytes_are_internal(rest, size, encoding):
-    """Nothing may follow the compressed message, in the same step or in a later one."""
+def test_bytes_after_the_compressed_stream_are_internal(rest, size, encoding):
     error = fault(squeezed(NOISE[:size] * 3, encoding) + rest, encoding, MIB)
     assert error.status is Status.INTERNAL
     assert "followed by other bytes" in error.reason
 
 
-def test_trailing_bytes_at_the_edge_of_a_step():
-    """A message that fills a step to its last byte, with another after it, is not taken for whole."""
+def test_trailing_bytes_are_detected_at_a_decompression_step_boundary():
     sizes = [size for size in range(16_300, 16_400) if len(squeezed(NOISE[:size], "deflate")) == 16_384]
     assert sizes
     message = squeezed(NOISE[: sizes[0]], "deflate")
@@ -171,8 +162,7 @@ def test_a_second_gzip_member_is_refused():
 
 
 @pytest.mark.parametrize(("encoding", "other"), [("gzip", "deflate"), ("deflate", "gzip")])
-def test_the_other_format_is_internal(encoding, other):
-    """The formats are not guessed, and raw DEFLATE data is neither."""
+def test_data_in_the_wrong_compression_format_is_internal(encoding, other):
     deflater = zlib.compressobj(6, zlib.DEFLATED, -15)
     raw = deflater.compress(b"hello" * 10) + deflater.flush()
     for message in (squeezed(b"hello" * 10, other), raw, b"\xff" * 50):
@@ -181,14 +171,13 @@ def test_the_other_format_is_internal(encoding, other):
         assert f"not in the {encoding} format" in error.reason
 
 
-def test_a_preset_dictionary_is_refused():
+def test_deflate_with_a_preset_dictionary_is_rejected():
     """RFC 1950 allows one; nobody has told us which."""
     deflater = zlib.compressobj(6, zlib.DEFLATED, 15, zdict=b"words")
     assert fault(deflater.compress(b"words words") + deflater.flush(), "deflate").status is Status.INTERNAL
 
 
-def test_only_what_is_accepted():
-    """A known algorithm that is switched off is refused like an unknown one, and named."""
+def test_decompress_rejects_disabled_and_unknown_encodings():
     message = squeezed(b"x", "gzip")
     for encoding, accepted in (("gzip", ("deflate",)), ("gzip", ()), ("snappy", ENCODINGS), (None, ENCODINGS)):
         error = fault(message, encoding, accepted=accepted)
@@ -197,8 +186,7 @@ def test_only_what_is_accepted():
     assert decompress(message, "gzip", ("gzip",), 1) == b"x"
 
 
-def test_the_accept_header():
-    """Both ways: identity always first, unknown names and odd spacing ignored, no header accepts nothing."""
+def test_accept_encoding_lists_identity_first_and_ignores_unknown_names():
     assert accept_header(ENCODINGS) == b"identity,gzip,deflate"
     assert accept_header(()) == b"identity"
     assert accepted_by(accept_header(ENCODINGS)) == set(ENCODINGS)
@@ -216,8 +204,7 @@ def test_the_accept_header():
         (None, ("gzip", "gzip"), "accept_compression is"),
     ],
 )
-def test_bad_settings(compression, accepted, text):
-    """A name that is not known, and a string where names are due, say what is allowed."""
+def test_invalid_compression_settings_are_rejected_with_allowed_values(compression, accepted, text):
     with pytest.raises(ConfigurationError, match=text):
         check_encodings(compression, accepted)
     check_encodings("gzip", ())

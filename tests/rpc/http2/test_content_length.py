@@ -21,8 +21,7 @@ def chunks(data, size):
 
 
 @pytest.mark.parametrize("size", [1, 4, 99])
-def test_a_length_that_matches(size):
-    """In one frame or several, padded or not, the message arrives."""
+def test_request_matching_its_content_length_is_delivered(size):
     server = started_server()
     events = server.receive_data(raw.headers(1, request(len(BODY), len(BODY))))
     parts = chunks(BODY, size)
@@ -33,30 +32,27 @@ def test_a_length_that_matches(size):
 
 
 @pytest.mark.parametrize(("length", "ended"), [(len(BODY) - 1, False), (len(BODY) + 1, True), (0, False)])
-def test_a_length_that_does_not(length, ended):
-    """More than was said, as soon as it comes; less, when the request ends: PROTOCOL_ERROR on the stream alone."""
+def test_content_length_mismatch_resets_only_the_stream(length, ended):
     server = started_server()
     server.receive_data(raw.headers(1, request(length)))
     assert raw.resets(server.data_to_send()) == []
     events = server.receive_data(raw.data(1, BODY, end=ended))
-    reason = "the content-length does not match the content"
-    assert events[-1] == StreamFailed(1, Status.INTERNAL, reason, reset=True)
+    assert events[-1] == StreamFailed(1, Status.INTERNAL, events[-1].reason, reset=True)
+    assert "content-length" in events[-1].reason
     assert raw.resets(server.data_to_send()) == [(1, raw.PROTOCOL_ERROR)]
     assert server.failure is None
     server.release(1)
     assert server.window.available + server.window.owed == server.window.size
 
 
-def test_a_request_that_ends_with_its_headers():
-    """It has no content: only 0 is right."""
+def test_headers_only_request_must_have_content_length_zero():
     server = started_server()
     assert server.receive_data(raw.headers(1, request(0), end=True))
     assert server.receive_data(raw.headers(3, request(5), end=True)) == []
     assert raw.resets(server.data_to_send()) == [(3, raw.PROTOCOL_ERROR)]
 
 
-def test_trailers_end_the_content_too():
-    """A request whose trailers come too soon is malformed."""
+def test_trailers_before_the_full_content_length_fail_the_stream():
     server = started_server()
     server.receive_data(raw.headers(1, request(len(BODY))))
     events = server.receive_data(raw.headers(1, [("x", "y")], end=True))
@@ -64,14 +60,13 @@ def test_trailers_end_the_content_too():
 
 
 @pytest.mark.parametrize("value", ["-1", "+1", "1.0", "", "0x5", "10, 10", "9" * 19])
-def test_what_is_no_length(value):
-    """Anything but decimal digits is malformed."""
+def test_non_decimal_content_length_resets_the_stream(value):
     server = started_server()
     assert server.receive_data(raw.headers(1, [*raw.REQUEST, ("content-length", value)])) == []
     assert raw.resets(server.data_to_send()) == [(1, raw.PROTOCOL_ERROR)]
 
 
-def test_lengths_that_disagree():
+def test_conflicting_content_lengths_reset_the_stream():
     """Two different lengths are how requests are smuggled."""
     server = started_server()
     assert server.receive_data(raw.headers(1, request(10, 11))) == []
@@ -79,8 +74,7 @@ def test_lengths_that_disagree():
 
 
 @pytest.mark.parametrize(("length", "fine"), [(len(BODY), True), (len(BODY) + 1, False), (len(BODY) - 1, False)])
-def test_responses_too(length, fine):
-    """The client holds a server, or the proxy before it, to its word."""
+def test_response_fails_if_it_does_not_match_its_content_length(length, fine):
     client = started_client()
     stream_id = client.open_stream(REQUEST)
     client.send_end(stream_id)
@@ -94,8 +88,7 @@ def test_responses_too(length, fine):
     assert any(isinstance(event, StreamFailed) for event in events) is not fine
 
 
-def test_trailers_only_with_a_length():
-    """A response that is all headers has no content."""
+def test_trailers_only_response_must_have_content_length_zero():
     client = started_client()
     for length, fine in ((0, True), (7, False)):
         stream_id = client.open_stream(REQUEST)

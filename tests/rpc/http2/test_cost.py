@@ -1,4 +1,4 @@
-"""What work costs grows with the work, and with nothing else (design §7: no step is quadratic)."""
+"""HTTP/2 processing time is linear in the input and independent of unrelated streams."""
 
 import pytest
 
@@ -176,7 +176,7 @@ def frames_for_streams_that_are_gone(count):
         (frames_for_streams_that_are_gone, 4_000),
     ],
 )
-def test_cost_is_linear(work, small):
+def test_http2_processing_time_is_linear_in_input_size(work, small):
     """Eight times the work takes eight times as long, give or take the noise of the machine."""
     assert_linear(work, small)
 
@@ -250,8 +250,7 @@ def test_one_message_costs_the_same_beside_a_thousand_idle_streams():
     assert seconds(lambda: exchange(2_000)) < seconds(lambda: exchange(1)) * 2 + 0.01
 
 
-def test_a_template_is_cheap_when_the_table_is_full():
-    """Three hundred templates in turn: what was encoded once is remembered, so it costs less than a tenth."""
+def test_header_templates_stay_cached_when_the_hpack_table_is_full():
     templates = [HeaderTemplate([*REQUEST.fields, (b"x-%d" % number, b"v" * 50)]) for number in range(300)]
 
     def work(rounds):

@@ -41,8 +41,7 @@ def cut(data, points):
     st.sampled_from([b"", b"frame hd!", bytes(5_000)]),
 )
 @fuzz(300)
-def test_messages_are_the_same_however_they_are_cut(messages, points, around):
-    """Any cuts, inside prefixes too, and any surroundings give the same messages."""
+def test_deframer_output_does_not_depend_on_chunk_boundaries(messages, points, around):
     deframer = Deframer(10_000)
     got = feed(deframer, *cut(framed(*messages), points), around=around)
     assert got == messages
@@ -53,9 +52,7 @@ def test_messages_are_the_same_however_they_are_cut(messages, points, around):
 @pytest.mark.slow
 @given(st.binary(max_size=60), st.lists(st.integers(0, 100), max_size=6))
 @fuzz(300)
-def test_any_bytes_give_messages_or_one_status(data, points):
-    """Garbage ends in a MessageError, at the same place and with the same messages before it however it is cut."""
-
+def test_deframer_treats_arbitrary_bytes_the_same_however_they_are_chunked(data, points):
     def outcome(chunks):
         deframer, messages = Deframer(20), []
         deframer.compression_allowed = True
@@ -69,7 +66,7 @@ def test_any_bytes_give_messages_or_one_status(data, points):
     assert outcome(cut(data, points)) == outcome([data] if data else [])
 
 
-def test_the_missing_bytes_are_known_as_soon_as_the_prefix_is():
+def test_deframer_reports_missing_bytes_once_the_prefix_is_complete():
     """``missing`` is what a reader may be lent."""
     deframer = Deframer(10_000)
     assert deframer.between_messages
@@ -96,8 +93,7 @@ def test_a_message_over_the_limit_is_refused_at_its_prefix(size, chunked):
     assert feed(Deframer(1_000), framed(bytes(1_000))) == [bytes(1_000)]
 
 
-def test_what_came_before_a_bad_message_is_kept():
-    """The good messages of the same chunk are delivered."""
+def test_deframer_delivers_messages_that_precede_a_malformed_one():
     messages = []
     data = framed(b"good", b"fine") + framed(b"bad", flag=2)
     with pytest.raises(MessageError):
@@ -107,7 +103,7 @@ def test_what_came_before_a_bad_message_is_kept():
 
 @pytest.mark.parametrize("chunked", [False, True])
 @pytest.mark.parametrize(("flag", "allowed"), [(1, False), (2, False), (2, True), (255, True)])
-def test_a_wrong_flag_is_internal(flag, allowed, chunked):
+def test_invalid_compression_flag_is_internal(flag, allowed, chunked):
     """Flag 1 needs a grpc-encoding header; above 1 there are none."""
     deframer = Deframer(1_000)
     deframer.compression_allowed = allowed
@@ -118,8 +114,7 @@ def test_a_wrong_flag_is_internal(flag, allowed, chunked):
 
 
 @pytest.mark.parametrize("chunk", [1, 3, 6, 7, 14, 100])
-def test_compressed_messages_keep_their_mark(chunk):
-    """The type says that a message is still to be inflated, whether it was cut or not."""
+def test_deframer_marks_compressed_messages_however_they_are_chunked(chunk):
     deframer = Deframer(1_000)
     deframer.compression_allowed = True
     data = framed(b"squeezed", b"", flag=1) + framed(b"plain", b"")
@@ -132,8 +127,7 @@ def test_compressed_messages_keep_their_mark(chunk):
 @pytest.mark.cpython
 @pytest.mark.parametrize("chunk", [1, 2, 7, 100])
 @pytest.mark.parametrize("around", [0, 9, 60_000])
-def test_a_message_in_crumbs_does_not_cost_many_times_its_size(chunk, around):
-    """However small the pieces, and however large the chunks they come in, little more than the message is held."""
+def test_deframer_memory_stays_near_message_size_with_tiny_chunks(chunk, around):
     size = 100_000 if around < 1_000 else 2_000
     deframer, messages = Deframer(size), []
     prefix = pack_prefix(0, size)
@@ -147,8 +141,7 @@ def test_a_message_in_crumbs_does_not_cost_many_times_its_size(chunk, around):
 
 
 @pytest.mark.cpython
-def test_a_large_message_is_held_once():
-    """What is held grows with what has come, not with what was announced; and the whole message is no second copy."""
+def test_deframer_buffers_a_large_message_incrementally_without_a_copy():
     size = 8 * 2**20
     deframer, messages = Deframer(size), []
     chunk = bytes(65_536)
@@ -162,8 +155,7 @@ def test_a_large_message_is_held_once():
     assert messages == [bytes(size)]
 
 
-def test_random_traffic_in_one_byte_pieces():
-    """The slowest way to send gives the same messages."""
+def test_deframer_reassembles_messages_fed_byte_by_byte():
     random = Random(1)
     sent = [random.randbytes(random.choice((0, 1, 5, 300))) for _ in range(100)]
     data = framed(*sent)

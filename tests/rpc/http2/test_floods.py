@@ -4,6 +4,8 @@ import hpack
 import pytest
 
 from orbit_net._rpc.http2 import FloodLimits
+from orbit_net._rpc.http2.limits import FloodGuard, TokenBucket
+from orbit_net.errors import RemoteProtocolError
 from support import rawframes as raw
 from support.wirepair import RESPONSE, TRAILERS, TRAILERS_ONLY, started_client, started_server
 
@@ -38,14 +40,12 @@ CONTROL_FLOODS = {
 
 @pytest.mark.parametrize("side", [started_server, started_client])
 @pytest.mark.parametrize("name", CONTROL_FLOODS)
-def test_frames_that_do_no_work_are_borne_up_to_the_limit(name, side):
-    """A thousand at once, and not one more."""
+def test_control_frame_flood_ends_the_connection_at_the_limit(name, side):
     assert borne(side(), CONTROL_FLOODS[name]) == pytest.approx(LIMITS.control, abs=1)
 
 
 @pytest.mark.parametrize("name", CONTROL_FLOODS)
-def test_a_trickle_of_them_is_borne_for_ever(name):
-    """A hundred a second do no harm."""
+def test_hundred_control_frames_per_second_are_tolerated_indefinitely(name):
     connection = started_server()
     for count in range(5_000):
         connection.tick(count / 100)
@@ -54,7 +54,7 @@ def test_a_trickle_of_them_is_borne_for_ever(name):
     assert connection.failure is None
 
 
-def test_window_updates_of_one_byte_on_streams_count_too():
+def test_one_byte_stream_window_updates_count_as_a_flood():
     """Tiny increments on a stream, or on one that is gone, are the same abuse (CVE-2019-9511)."""
     connection = started_server()
     connection.receive_data(raw.headers(1) + raw.headers(3))
@@ -64,7 +64,7 @@ def test_window_updates_of_one_byte_on_streams_count_too():
 
 
 @pytest.mark.slow
-def test_a_settings_frame_of_thousands_counts_as_many():
+def test_huge_settings_frames_reach_the_flood_limit_sooner():
     """One frame may hold 2,730 settings; a flood of those ends sooner."""
     frame = raw.settings(*[(4, 65_535 + number % 2) for number in range(2_730)])
     assert borne(started_server(), lambda _: frame) < 30
@@ -90,7 +90,7 @@ CODES = [raw.NO_ERROR, raw.CANCEL]
     "application", ["stands still", "keeps up", "has begun to answer", "has data that cannot leave"]
 )
 @pytest.mark.parametrize("name", RAPID_RESETS)
-def test_rapid_resets_are_counted(name, application, code):
+def test_rapid_resets_end_the_connection_at_the_reset_limit(name, application, code):
     """Streams that are opened and reset, whatever the handlers do, as long as nothing was sent: two hundred, then
     GOAWAY; it does not matter whether both frames come at once."""
     connection = started_server()
@@ -117,7 +117,7 @@ def test_rapid_resets_are_counted(name, application, code):
 @pytest.mark.slow
 @pytest.mark.parametrize("code", CODES)
 @pytest.mark.parametrize("name", RAPID_RESETS)
-def test_resets_of_streams_that_got_data_cost_nothing(name, code):
+def test_resets_after_response_data_do_not_count_as_rapid_resets(name, code):
     """Who takes the first of many replies and cancels has had a call's worth of work done, as often as it likes."""
     connection = started_server()
     connection.receive_data(raw.window_update(0, 2**30))
@@ -135,8 +135,7 @@ def test_resets_of_streams_that_got_data_cost_nothing(name, code):
     assert borne(connection, frames, at_most=1_500) == 1_500
 
 
-def test_resets_that_cost_nothing_do_not_pay_for_those_that_do():
-    """Between any number of calls that got data, two hundred rapid resets are the limit as ever."""
+def test_resets_after_response_data_do_not_refill_the_reset_budget():
     connection = started_server()
     connection.receive_data(raw.window_update(0, 2**30))
 
@@ -154,8 +153,7 @@ def test_resets_that_cost_nothing_do_not_pay_for_those_that_do():
 
 
 @pytest.mark.parametrize("pace", [1.0, 19.0])
-def test_rapid_resets_at_a_pace_that_is_allowed(pace):
-    """Up to twenty a second are borne for ever, above that for ten seconds or so."""
+def test_rapid_resets_below_twenty_per_second_are_tolerated(pace):
     connection = started_server()
     for count in range(1_000):
         connection.tick(count / pace)
@@ -165,15 +163,13 @@ def test_rapid_resets_at_a_pace_that_is_allowed(pace):
     assert connection.failure is None
 
 
-def test_refused_streams_are_counted():
-    """Streams above the limit are refused, and a client that goes on is shown out."""
+def test_refused_streams_count_toward_the_reset_limit():
     connection = started_server()
     count = borne(connection, lambda count: raw.headers(2 * count + 1))
     assert count == 100 + LIMITS.resets
 
 
-def test_streams_that_are_ignored_after_a_goaway_are_counted():
-    """Who goes on opening streams after GOAWAY has not listened."""
+def test_streams_opened_after_goaway_count_toward_the_reset_limit():
     connection = started_server()
     connection.goaway()
     connection.data_to_send()
@@ -193,7 +189,7 @@ PROVOCATIONS = {
 
 @pytest.mark.parametrize("answered", [False, True])
 @pytest.mark.parametrize("name", PROVOCATIONS)
-def test_resets_that_the_peer_provokes_are_counted(name, answered):
+def test_resets_provoked_by_the_peer_count_toward_the_reset_limit(name, answered):
     """MadeYouReset (CVE-2025-8671): the same bucket counts what we have to reset, data sent or not."""
     connection = started_server()
     connection.receive_data(raw.window_update(0, 2**30))
@@ -213,14 +209,14 @@ def test_resets_that_the_peer_provokes_are_counted(name, answered):
     assert borne(connection, frames) <= LIMITS.resets
 
 
-def test_malformed_requests_are_counted():
+def test_malformed_requests_count_toward_the_reset_limit():
     """Each costs us a decoded block and a reset."""
     bad = raw.block([("x", "y")])
     assert borne(started_server(), lambda count: raw.headers(2 * count + 1, bad)) == LIMITS.resets
 
 
 @pytest.mark.parametrize("padded", [False, True])
-def test_empty_data_frames_are_borne_ten_in_a_row(padded):
+def test_more_than_ten_consecutive_empty_data_frames_end_the_connection(padded):
     """DATA that carries nothing, padding included (CVE-2019-9518); any byte of data starts the count anew."""
     connection = started_server()
     connection.receive_data(raw.headers(1))
@@ -241,8 +237,7 @@ def test_empty_data_frames_inside_a_message_are_harmless():
 
 
 @pytest.mark.parametrize("gone", ["reset", "released"])
-def test_empty_ends_of_streams_that_are_gone_are_counted(gone):
-    """END_STREAM again and again, on a stream that nobody serves any more."""
+def test_repeated_end_stream_on_a_closed_stream_counts_as_a_flood(gone):
     connection = started_server()
     connection.receive_data(raw.headers(1))
     connection.reset_stream(1, raw.CANCEL)
@@ -251,8 +246,7 @@ def test_empty_ends_of_streams_that_are_gone_are_counted(gone):
     assert borne(connection, lambda _: raw.data(1, b"", end=True)) <= LIMITS.control + 2
 
 
-def test_headers_of_streams_that_are_gone_are_counted():
-    """Trailers again and again for a request that is over."""
+def test_repeated_headers_on_a_closed_stream_count_as_a_flood():
     connection = started_server()
     connection.receive_data(raw.headers(1, end=True))
     connection.send_trailers(1, TRAILERS_ONLY)
@@ -261,7 +255,7 @@ def test_headers_of_streams_that_are_gone_are_counted():
     assert borne(connection, lambda _: raw.headers(1, raw.TRAILERS, end=True)) <= LIMITS.control + 2
 
 
-def test_a_block_of_many_continuations_is_stopped():
+def test_continuation_flood_is_stopped_by_frame_count_or_size():
     """CONTINUATION floods (CVE-2024-27316): 64 frames, or 128 KiB, whatever comes first, before anything is decoded."""
     connection = started_server()
     connection.receive_data(raw.headers(1, b"", flags=0))
@@ -281,7 +275,7 @@ def test_an_hpack_bomb_ends_the_connection():
     assert raw.goaways(connection.data_to_send())[0][1] == raw.ENHANCE_YOUR_CALM
 
 
-def test_unsent_answers_are_measured():
+def test_control_size_counts_unsent_ping_acks():
     """``control_size`` is what the driver looks at before it reads on (CVE-2019-9512): bytes, until they are taken."""
     connection = started_server()
     connection.receive_data(raw.ping() * 100)
@@ -290,8 +284,7 @@ def test_unsent_answers_are_measured():
     assert connection.outbox.control_size == 0
 
 
-def test_trailers_after_everything_else_still_work_under_a_flood():
-    """Below the limit a flood disturbs no call."""
+def test_ping_burst_below_the_flood_limit_does_not_disturb_a_call():
     connection = started_server()
     connection.receive_data(raw.headers(1))
     connection.receive_data(raw.ping() * 900 + raw.data(1, raw.message(b"x"), end=True))
@@ -299,3 +292,25 @@ def test_trailers_after_everything_else_still_work_under_a_flood():
     connection.send_trailers(1, TRAILERS)
     kinds = [kind for kind, *_ in raw.split(connection.data_to_send())]
     assert kinds == [raw.PING] * 900 + [raw.HEADERS] * 2
+
+
+def test_a_bucket_is_full_at_first_and_refills_with_time():
+    """``size`` at once, ``rate`` a second, never more than ``size``."""
+    bucket = TokenBucket(3, 2.0)
+    assert [bucket.take(10.0) for _ in range(4)] == [True, True, True, False]
+    assert [bucket.take(10.5), bucket.take(10.5)] == [True, False]
+    assert [bucket.take(99.0) for _ in range(4)] == [True, True, True, False]
+    bucket.give(100)
+    assert bucket.tokens == 3
+
+
+def test_each_flood_limit_is_configured_independently():
+    guard = FloodGuard(FloodLimits(resets=2, control=3, empty=1))
+    for count, method in ((2, guard.reset), (3, guard.control), (3, guard.window_update)):
+        for _ in range(count):
+            method()
+        with pytest.raises(RemoteProtocolError, match=f"more than {count}"):
+            method()
+    guard.data(0)
+    with pytest.raises(RemoteProtocolError, match="more than 1 empty"):
+        guard.data(0)

@@ -104,8 +104,7 @@ def run(side, data, cut, *, eof=True):
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(data=st.binary(max_size=300), cut=CUTS)
 @fuzz(150)
-def test_any_first_bytes(side, data, cut):
-    """Whatever a peer begins with."""
+def test_arbitrary_preface_bytes_give_the_same_events_however_chunked(side, data, cut):
     assert run(side, data, cut) == run(side, data, None)
 
 
@@ -113,8 +112,7 @@ def test_any_first_bytes(side, data, cut):
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(data=st.binary(max_size=300), cut=CUTS)
 @fuzz(150)
-def test_any_bytes_after_the_hello(side, data, cut):
-    """Whatever follows a correct beginning."""
+def test_arbitrary_bytes_after_handshake_give_the_same_events_however_chunked(side, data, cut):
     data = hello(side) + data
     assert run(side, data, cut) == run(side, data, None)
 
@@ -123,8 +121,7 @@ def test_any_bytes_after_the_hello(side, data, cut):
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), cut=CUTS)
 @fuzz(400)
-def test_any_frames_after_the_hello(side, frames, cut):
-    """Whole frames, likely and unlikely, in any order."""
+def test_arbitrary_frames_give_the_same_events_however_chunked(side, frames, cut):
     data = hello(side) + b"".join(frames)
     assert run(side, data, cut) == run(side, data, None)
 
@@ -133,8 +130,7 @@ def test_any_frames_after_the_hello(side, frames, cut):
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), seed=st.integers(0, 2**32))
 @fuzz(300)
-def test_any_frames_while_the_application_does_what_it_likes(side, frames, seed):
-    """The application answers, reads, resets and releases at random between the frames: only LocalProtocolError."""
+def test_random_frames_and_local_operations_preserve_connection_invariants(side, frames, seed):
     random = Random(seed)
     connection = make(side)
     events = connection.receive_data(hello(side))
@@ -242,8 +238,7 @@ def mutate(data, random):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("side", ["client", "server"])
-def test_mutated_conversations(side, seed):
-    """A correct conversation with a few bytes changed, removed, inserted or repeated, cut in three ways."""
+def test_mutated_traffic_gives_the_same_events_however_chunked(side, seed):
     conversation = recorded()[side]
     random = Random(seed)
     for _ in range(150):
@@ -262,8 +257,7 @@ def run_mutated(side, data, cut):
     return told(events)
 
 
-def test_the_recorded_conversation_is_a_good_one():
-    """Mutations start from something that works: no failure, and every kind of event."""
+def test_fuzz_seed_traffic_is_valid_and_covers_each_event_type():
     sent = recorded()
     assert len(sent["client"]) > 1_000
     assert len(sent["server"]) > 2_000
@@ -308,8 +302,7 @@ def unknown_frames(_):
     "attack",
     [endless_block, requests_and_data, requests_and_resets, new_header_blocks, huge_messages_begun, unknown_frames],
 )
-def test_memory_is_bounded(attack):
-    """Thousands of rounds of something greedy, an application that never reads nor ends: less than 16 MiB stay."""
+def test_connection_holds_under_16_mib_against_a_greedy_peer(attack):
     with traced() as memory:
         before, _ = memory()
         connection = Connection(client=False)
@@ -323,8 +316,7 @@ def test_memory_is_bounded(attack):
 
 
 @pytest.mark.slow
-def test_random_bytes_in_bulk():
-    """Megabytes of noise behind a good hello end at once and cost nothing."""
+def test_bulk_random_bytes_fail_the_connection_cleanly():
     random = Random(3)
     for side in ("client", "server"):
         for _ in range(200):
@@ -335,8 +327,7 @@ def test_random_bytes_in_bulk():
 
 
 @pytest.mark.slow
-def test_events_of_one_stream_end_once():
-    """After the end, the failure or the reset of a stream that the peer has finished, nothing more is told of it."""
+def test_no_headers_or_messages_are_emitted_after_a_stream_has_ended():
     random = Random(8)
     conversation = recorded()
     for _ in range(300):

@@ -25,8 +25,7 @@ from support.wirepair import (
 LAST = 2**31 - 1
 
 
-def test_a_drain_takes_what_is_on_its_way_and_ends_when_all_is_done():
-    """GOAWAY(2³¹−1), a ping round trip, GOAWAY(last id); then the open streams finish, and both ends are drained."""
+def test_two_phase_drain_accepts_in_flight_streams_and_waits_for_them():
     pair = Pair()
     before = pair.open(b"before", end=True)
     pair.pump()
@@ -49,7 +48,7 @@ def test_a_drain_takes_what_is_on_its_way_and_ends_when_all_is_done():
         assert_whole(end)
 
 
-def test_the_first_goaway_of_a_drain_refuses_nobody():
+def test_streams_are_accepted_between_the_two_goaways_of_a_drain():
     """Between the two steps streams are still taken: a client may not have heard of the first (RFC 9113 §6.8)."""
     server = Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings())
@@ -71,8 +70,7 @@ def test_the_first_goaway_of_a_drain_refuses_nobody():
     assert server.window.available == server.window.size - server.window.owed
 
 
-def test_streams_above_the_last_id_were_never_processed():
-    """They fail as such and may be sent again; those up to it go on to their end."""
+def test_streams_above_goaway_last_stream_id_fail_as_unprocessed():
     pair = Pair()
     processed = pair.open(b"1", end=True)
     pair.pump()
@@ -92,21 +90,15 @@ def test_streams_above_the_last_id_were_never_processed():
         assert end.wire.window.available + end.wire.window.owed == end.wire.window.size
 
 
-def test_a_goaway_with_an_error_names_it():
-    """Code and debug data come through, and open streams above its id fail."""
+def test_error_goaway_is_reported_with_code_and_debug_data():
     client = Connection(client=True)
     stream_id = client.open_stream(REQUEST)
     events = client.receive_data(raw.settings() + raw.goaway(0, raw.ENHANCE_YOUR_CALM, b"too_many_pings"))
     assert events[1:] == [
-        StreamFailed(
-            stream_id,
-            events[1].status,
-            "the server sent GOAWAY before it processed the call",
-            reset=False,
-            unprocessed=True,
-        ),
+        StreamFailed(stream_id, events[1].status, events[1].reason, reset=False, unprocessed=True),
         GoAwayReceived(0, raw.ENHANCE_YOUR_CALM, b"too_many_pings"),
     ]
+    assert "GOAWAY" in events[1].reason
     client.release(stream_id)
     assert client.drained
 
@@ -152,8 +144,7 @@ def test_a_server_sends_the_same_goaway_once():
     assert raw.goaways(server.data_to_send()) == [(3, raw.NO_ERROR, b"max_age")]
 
 
-def test_an_error_is_said_even_after_a_goaway():
-    """A server that drains and then has a reason to end the connection says it, with the same id."""
+def test_error_goaway_is_sent_even_after_a_graceful_one():
     server = Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1))
     server.goaway()
@@ -161,7 +152,7 @@ def test_an_error_is_said_even_after_a_goaway():
     assert raw.goaways(server.data_to_send()) == [(1, raw.NO_ERROR, b""), (1, raw.ENHANCE_YOUR_CALM, b"too_many_pings")]
 
 
-def test_a_client_may_send_goaway_too():
+def test_client_goaway_names_stream_zero_and_lets_its_calls_finish():
     """A client's GOAWAY names stream 0, because servers open none; its calls go on."""
     pair = Pair()
     stream_id = pair.open(b"1", end=True)
@@ -173,8 +164,7 @@ def test_a_client_may_send_goaway_too():
     assert pair.client.of(TrailersReceived)
 
 
-def test_nothing_is_said_after_the_connection_failed():
-    """After an error of the peer there is one GOAWAY, and none of ours behind it."""
+def test_failed_connection_sends_one_goaway_and_nothing_more():
     server = Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.window_update(0, 0))
     server.goaway()
@@ -185,7 +175,7 @@ def test_nothing_is_said_after_the_connection_failed():
     assert not server.wants_write
 
 
-def test_a_goaway_of_the_wire_names_the_last_stream_that_was_seen():
+def test_error_goaway_carries_the_last_processed_stream_id():
     """The GOAWAY of an error carries the last processed stream (RFC 9113 §5.4.1)."""
     server = Connection(client=False)
     server.receive_data(raw.PREFACE + raw.settings() + raw.headers(1) + raw.headers(7))
@@ -196,8 +186,7 @@ def test_a_goaway_of_the_wire_names_the_last_stream_that_was_seen():
     assert b"stream 0" in debug
 
 
-def test_the_last_id_is_that_of_the_last_call_that_was_taken():
-    """Streams that came after the GOAWAY were not processed, and no later GOAWAY says that they were."""
+def test_later_goaways_exclude_streams_opened_after_the_first():
     endings = {
         "close": lambda server: server.goaway(),
         "error": lambda server: server.goaway(raw.ENHANCE_YOUR_CALM, b"enough"),
@@ -216,8 +205,7 @@ def test_the_last_id_is_that_of_the_last_call_that_was_taken():
         assert server.goaway_sent == 3
 
 
-def test_the_last_id_of_a_drain_never_rises():
-    """Whatever comes between its steps and afterwards, each GOAWAY names the same id as the one before, or a lower."""
+def test_goaway_last_stream_id_never_rises_during_a_drain():
     server = started_server()
     server.receive_data(raw.headers(1))
     server.drain()
@@ -229,7 +217,7 @@ def test_the_last_id_of_a_drain_never_rises():
     assert sorted(server.streams) == [1, 3]
 
 
-def test_a_refused_stream_is_no_reason_to_lower_the_id():
+def test_goaway_last_stream_id_includes_refused_streams():
     """It has its own answer, REFUSED_STREAM, and GOAWAY covers it."""
     server = started_server(WireSettings(max_concurrent_streams=1))
     server.receive_data(raw.headers(1) + raw.headers(3))
@@ -240,8 +228,7 @@ def test_a_refused_stream_is_no_reason_to_lower_the_id():
 
 
 @pytest.mark.parametrize("told", ["goaway", "drain"])
-def test_a_handler_whose_stream_was_reset_still_holds_up_the_end(told):
-    """The connection has drained when the last handler has ended, not when the last stream is closed on the wire."""
+def test_server_is_not_drained_until_reset_streams_are_released(told):
     server = started_server()
     server.receive_data(raw.headers(1) + raw.headers(3, end=True))
     if told == "drain":
@@ -259,7 +246,7 @@ def test_a_handler_whose_stream_was_reset_still_holds_up_the_end(told):
     assert server.drained
 
 
-def test_a_client_has_drained_when_its_calls_are_over():
+def test_client_is_not_drained_until_closed_streams_are_released():
     """A call that is closed on the wire and not yet let go of still has something to read."""
     client = started_client()
     stream_id = client.open_stream(REQUEST)

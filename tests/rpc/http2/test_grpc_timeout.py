@@ -45,8 +45,7 @@ def test_a_timeout_is_at_most_eight_digits_and_not_shorter_than_asked(seconds):
         (math.inf, b"99999999H"),
     ],
 )
-def test_timeouts_as_they_are_written(seconds, value):
-    """Equal timeouts give equal bytes; what is too long becomes the longest."""
+def test_timeout_encoding_picks_a_fitting_unit_and_saturates(seconds, value):
     assert encode_timeout(seconds) == value
 
 
@@ -98,7 +97,6 @@ def test_a_malformed_timeout_is_an_error(value):
 @pytest.mark.slow
 @given(st.binary(max_size=12))
 @fuzz(200)
-def test_any_timeout_is_read_or_refused(value):
-    """No other exception."""
+def test_decoding_an_arbitrary_timeout_raises_only_value_error(value):
     with contextlib.suppress(ValueError):
         assert decode_timeout(value) >= 0

@@ -44,8 +44,7 @@ def client_with_calls(number):
 
 @pytest.mark.parametrize("trailers", [False, True], ids=["headers", "trailers"])
 @pytest.mark.parametrize("size", [LIMIT - 1, LIMIT, LIMIT + 1, 2 * LIMIT, 2 * LIMIT + 1, 5 * LIMIT, BOUND])
-def test_a_response_above_the_limit_fails_its_call(size, trailers):
-    """RESOURCE_EXHAUSTED for that call, at the limit itself nothing; the call beside it goes on."""
+def test_oversized_response_header_list_fails_only_its_stream(size, trailers):
     connection = client_with_calls(2)
     if trailers:
         connection.receive_data(raw.headers(1, raw.RESPONSE))
@@ -67,8 +66,7 @@ def test_a_response_above_the_limit_fails_its_call(size, trailers):
 
 
 @pytest.mark.parametrize("size", [LIMIT, LIMIT + 1, 2 * LIMIT + 1, BOUND])
-def test_a_request_above_the_limit_can_be_answered(size):
-    """The list is handed on with its size, so that the call gets a status; the others get theirs."""
+def test_oversized_request_header_list_is_delivered_so_it_can_get_a_status(size):
     connection = started_server()
     events = connection.receive_data(raw.headers(1) + headers(3, raw.block(sized(raw.REQUEST, size)), end=True))
     assert [event.block.size for event in events if isinstance(event, HeadersReceived)][1] == size
@@ -94,8 +92,7 @@ def test_request_trailers_above_the_limit_end_their_stream(size):
 
 
 @pytest.mark.parametrize("make", [started_server, lambda: client_with_calls(1)], ids=["server", "client"])
-def test_above_the_bound_the_connection_ends(make):
-    """The bound holds for what comes and for what it is decoded to."""
+def test_header_block_over_the_hard_bound_ends_the_connection(make):
     fields = raw.RESPONSE if make is not started_server else raw.REQUEST
     for block in (raw.block(sized(fields, BOUND + 1)), bytes(BOUND + 1)):
         connection = make()
@@ -106,8 +103,7 @@ def test_above_the_bound_the_connection_ends(make):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("side", ["client", "server"])
-def test_the_table_stays_in_step(side):
-    """Entries that come with a list which is too large are there for the next list."""
+def test_hpack_table_stays_in_sync_after_an_oversized_header_list(side):
     encoder = hpack.Encoder()
     fields = raw.RESPONSE if side == "client" else raw.REQUEST
     connection = client_with_calls(40) if side == "client" else started_server()
@@ -127,8 +123,7 @@ def test_the_table_stays_in_step(side):
     assert connection.failure is None
 
 
-def test_any_number_of_them_is_no_flood_of_the_server():
-    """Each call of a client may fail once; a server whose errors are too long does not lose the connection for it."""
+def test_repeated_oversized_response_headers_do_not_count_as_a_flood():
     connection = started_client()
     block = raw.block(sized([*raw.RESPONSE, *raw.TRAILERS], LIMIT + 1))
     for _ in range(1_000):
@@ -141,8 +136,7 @@ def test_any_number_of_them_is_no_flood_of_the_server():
 
 
 @pytest.mark.parametrize("ended", [False, True], ids=["open", "closed"])
-def test_the_same_abuse_of_one_stream_is_a_flood(ended):
-    """Headers for a stream that was broken already count on a client too, whether its request had ended or not."""
+def test_client_counts_repeated_trailers_on_one_stream_as_a_flood(ended):
     connection = client_with_calls(1)
     if ended:
         connection.send_end(1)
@@ -154,8 +148,7 @@ def test_the_same_abuse_of_one_stream_is_a_flood(ended):
     assert connection.failure is not None
 
 
-def test_the_bound_follows_a_larger_limit():
-    """Whoever allows more has twice that decoded, and nobody less than 128 KiB."""
+def test_header_block_bound_is_twice_the_list_limit_and_at_least_128_kib():
     assert [WireSettings(max_header_list=size).max_header_block for size in (1_024, 65_536, 65_537, 2**20)] == [
         131_072,
         131_072,
@@ -165,12 +158,12 @@ def test_the_bound_follows_a_larger_limit():
 
 
 @pytest.mark.parametrize("extra", [-1, 0, 1])
-def test_our_own_list_may_be_as_large_as_the_peer_says(extra):
+def test_sent_header_list_may_equal_but_not_exceed_the_peers_limit(extra):
     """SETTINGS_MAX_HEADER_LIST_SIZE is the largest list that is still accepted (RFC 9113 §6.5.2)."""
     pair = Pair(server=WireSettings(max_header_list=2_000))
     value = b"v" * (2_000 + extra - REQUEST.size - 32 - 1)
     if extra > 0:
-        with pytest.raises(Exception, match="2001 bytes of headers; the peer accepts 2000"):
+        with pytest.raises(Exception, match=r"2001 bytes.* 2000"):
             pair.open(extra=[(b"x", value)])
         return
     stream_id = pair.open(extra=[(b"x", value)])

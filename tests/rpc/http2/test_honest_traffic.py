@@ -1,4 +1,4 @@
-"""What honest busy peers do, by the thousand and with the clock standing still, trips no limit of abuse."""
+"""Heavy legitimate traffic triggers no flood limit."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ LIMITS = FloodLimits()
 
 
 @pytest.mark.slow
-def test_a_client_that_uses_most_answers_may_abandon_some():
+def test_each_answered_call_allows_one_more_rapid_reset():
     """Every call that is answered allows one that is not: hedges and cancelled calls are honest."""
     connection = started_server()
     for number in range(0, 6_000, 2):
@@ -37,8 +37,7 @@ def test_a_client_that_uses_most_answers_may_abandon_some():
 
 
 @pytest.mark.slow
-def test_taking_the_first_reply_and_leaving():
-    """Fifty times a second for a minute, beside a stream that goes on all the while."""
+def test_cancelling_after_the_first_reply_50_times_a_second_is_no_flood():
     pair = Pair()
     long = pair.open(b"begin", end=True)
     pair.pump()
@@ -69,8 +68,7 @@ def test_taking_the_first_reply_and_leaving():
         assert_whole(end)
 
 
-def test_resets_are_borne_at_twenty_a_second():
-    """A client that cancels now and then is honest."""
+def test_twenty_resets_per_second_are_tolerated_indefinitely():
     connection = started_server()
     for count in range(3_000):
         connection.tick(count / 20)
@@ -118,7 +116,7 @@ def test_late_answers_to_cancelled_calls_are_no_flood():
 
 
 @pytest.mark.slow
-def test_probes_of_bandwidth_are_no_flood():
+def test_bdp_pings_interleaved_with_data_are_no_flood():
     """gRPC peers send a PING with each burst of data to measure the line."""
     connection = started_server()
     connection.receive_data(raw.headers(1))

@@ -1,11 +1,15 @@
 """Each illegal frame and the error that RFC 9113 asks for; each case names its section."""
 
+import re
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_net._rpc.http2 import Connection, WireSettings
 from orbit_net._rpc.http2.events import ConnectionFailed, StreamFailed
 from support import rawframes as raw
-from support.wirepair import REQUEST, RESPONSE, feed
+from support.wirepair import REQUEST, RESPONSE, TRAILERS_ONLY, feed
 
 FRAME = WireSettings().max_frame_size
 OPEN = raw.headers(1)
@@ -133,14 +137,14 @@ def assert_connection_error(connection, events, code):
 
 @pytest.mark.parametrize("chunk", [None, 1], ids=["whole", "bytes"])
 @pytest.mark.parametrize("name", [*CONNECTION_ERRORS, *SERVER_ONLY])
-def test_a_connection_error_of_a_client(name, chunk):
+def test_server_sends_goaway_with_the_right_code_for_each_illegal_frame(name, chunk):
     """RFC 9113 §5.4.1: GOAWAY with the right code, and every stream fails."""
     frames, code = (CONNECTION_ERRORS | SERVER_ONLY)[name]
     assert_connection_error(*server(frames, chunk=chunk), code)
 
 
 @pytest.mark.parametrize("name", [*CONNECTION_ERRORS, *CLIENT_ONLY])
-def test_a_connection_error_of_a_server(name):
+def test_client_sends_goaway_with_the_right_code_for_each_illegal_frame(name):
     """The same frames are as wrong from a server, but for those that open a stream or need one that is idle."""
     frames, code = (CONNECTION_ERRORS | CLIENT_ONLY)[name]
     connection, events = client(frames.removeprefix(OPEN), streams="idle" not in name)
@@ -180,7 +184,7 @@ REQUEST_ERRORS = {
 
 @pytest.mark.parametrize("chunk", [None, 1], ids=["whole", "bytes"])
 @pytest.mark.parametrize("name", REQUEST_ERRORS)
-def test_a_stream_error_of_a_client(name, chunk):
+def test_server_resets_only_the_stream_on_each_stream_error(name, chunk):
     """RFC 9113 §5.4.2: RST_STREAM with the right code; the connection and its other streams go on."""
     frames, code, seen = REQUEST_ERRORS[name]
     connection, events = server(frames, raw.headers(3, end=True), chunk=chunk)
@@ -230,8 +234,7 @@ RESPONSE_ERRORS = {
 
 @pytest.mark.parametrize("chunk", [None, 1], ids=["whole", "bytes"])
 @pytest.mark.parametrize("name", RESPONSE_ERRORS)
-def test_a_stream_error_of_a_server(name, chunk):
-    """A broken answer ends its own call and no other."""
+def test_client_resets_only_the_stream_on_each_stream_error(name, chunk):
     frames, code = RESPONSE_ERRORS[name]
     answer = raw.headers(3, raw.RESPONSE + raw.TRAILERS, end=True)
     connection, events = client(frames, answer, streams=2, chunk=chunk)
@@ -263,8 +266,7 @@ IGNORED = {
 
 
 @pytest.mark.parametrize("name", IGNORED)
-def test_what_is_to_be_ignored_is_ignored(name):
-    """No event but SETTINGS, no error, and calls go on as if nothing had been said."""
+def test_ignorable_frames_cause_no_error_and_no_stream_event(name):
     for connection, events in (server(IGNORED[name]), client(IGNORED[name])):
         assert {type(event).__name__ for event in events} <= {"SettingsReceived"}
         assert connection.failure is None
@@ -289,7 +291,7 @@ def test_the_reserved_bit_of_a_stream_id_is_ignored():
     assert [event.stream_id for event in events] == [1, 1, 1]
 
 
-def test_padding_and_priority_are_taken_off():
+def test_padding_and_priority_fields_are_stripped_from_frames():
     """RFC 9113 §6.1, §6.2: what is padded or prioritised means the same as what is not."""
     block = raw.block(raw.REQUEST)
     head = raw.frame(
@@ -311,8 +313,7 @@ def test_a_ping_is_answered_with_its_own_bytes():
     assert raw.split(connection.data_to_send())[0] == (raw.PING, raw.ACK, 0, b"\0\1\2\3\4\5\6\7")
 
 
-def test_an_answer_to_our_ping_is_told_once():
-    """Our own PING comes back as an event; a second answer to it is not ours."""
+def test_duplicate_ping_ack_is_reported_once():
     connection, _ = server()
     connection.ping(b"01234567")
     assert raw.split(connection.data_to_send()) == [(raw.PING, 0, 0, b"01234567")]
@@ -332,8 +333,7 @@ def test_settings_apply_in_order_and_are_acknowledged():
 
 
 @pytest.mark.parametrize("size", [0, 1, 8, 9, 100, 16_383])
-def test_the_end_of_the_bytes_inside_a_frame_is_an_error(size):
-    """A connection that ends in the middle of a frame or of a header block was cut off."""
+def test_eof_inside_a_frame_is_a_connection_error(size):
     frame = raw.frame(0xBE, 0, 0, bytes(16_384))[: 9 + size]
     connection, events = server(frame)
     assert events == []
@@ -348,22 +348,20 @@ def test_the_end_of_the_bytes_inside_a_frame_is_an_error(size):
     [raw.headers(1, flags=0), OPEN + raw.data(1, bytes(100))[:50], OPEN + raw.data(1, b"x" * 9)[:9], raw.ping()[:3]],
     ids=["header block", "data", "data header", "frame header"],
 )
-def test_the_end_of_the_bytes_inside_anything_is_an_error(frames):
-    """The same for a header block to be continued and for DATA that has begun."""
+def test_eof_inside_a_header_block_or_data_frame_is_a_connection_error(frames):
     connection, _ = server(frames)
     events = connection.receive_eof()
     assert isinstance(events[-1], ConnectionFailed)
 
 
-def test_the_end_of_the_bytes_between_frames_is_no_error():
-    """Closing between frames breaks no rule, with streams open or not."""
+def test_eof_between_frames_is_not_a_protocol_error():
     connection, _ = server(OPEN)
     assert [type(event) for event in connection.receive_eof()] == [StreamFailed]
     assert connection.failure is None
     assert not connection.wants_write
 
 
-def test_a_larger_frame_is_fine_where_we_allow_it():
+def test_frames_up_to_our_announced_max_frame_size_are_accepted():
     """Our MAX_FRAME_SIZE is what we announced (RFC 9113 §6.5.2)."""
     settings = WireSettings(max_frame_size=2**20)
     connection, events = server(OPEN, raw.data(1, raw.message(bytes(200_000))), settings=settings)
@@ -371,3 +369,39 @@ def test_a_larger_frame_is_fine_where_we_allow_it():
     hello = Connection(client=False, settings=settings).data_to_send()
     assert b"\0\5\0\x10\0\0" in raw.split(hello)[0][3]
     assert connection.failure is None
+
+
+@pytest.mark.slow
+@given(st.lists(st.integers(0, 40).map(lambda number: 2 * number + 1), min_size=1, max_size=25))
+def test_headers_on_a_skipped_stream_id_are_a_connection_error(numbers):
+    """RFC 9113 §5.1.1: an id that was passed over is a connection error; one that was used may still get trailers."""
+    connection = Connection(client=False)
+    connection.receive_data(raw.PREFACE + raw.settings())
+    used = set()
+    for number in numbers:
+        passed_over = number < max(used, default=0) and number not in used
+        events = connection.receive_data(raw.headers(number, end=True))
+        if passed_over:
+            assert re.search(rf"stream {number}\b.*skipped", str(connection.failure))
+            assert connection.failure.error_code == raw.PROTOCOL_ERROR
+            return
+        assert connection.failure is None
+        assert bool(events) == (number not in used)
+        used.add(number)
+        connection.reset_stream(number, raw.CANCEL)
+        connection.release(number)
+
+
+def test_only_the_last_64_stream_id_gaps_are_tracked():
+    connection = Connection(client=False)
+    connection.receive_data(raw.PREFACE + raw.settings())
+    for number in range(1, 4_001, 4):
+        connection.receive_data(raw.headers(number, end=True))
+        connection.send_trailers(number, TRAILERS_ONLY)
+        connection.data_to_send()
+        connection.release(number)
+    connection.receive_data(raw.headers(3))
+    assert connection.failure is None
+    assert len(connection._receiver._skipped) == 64
+    connection.receive_data(raw.headers(3_995))
+    assert connection.failure is not None

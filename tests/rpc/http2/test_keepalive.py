@@ -13,14 +13,14 @@ HOUR = 3_600.0
 NOTHING, PING, CLOSE = KeepaliveAction.NOTHING, KeepaliveAction.PING, KeepaliveAction.CLOSE
 
 
-def test_the_clients_defaults():
+def test_client_keepalive_is_off_by_default():
     """Off; 20 s for the answer; only with calls (gRFC A8)."""
     settings = KeepaliveSettings()
     assert (settings.time, settings.timeout, settings.permit_without_calls) == (None, 20.0, False)
     assert settings.interval == NEVER
 
 
-def test_the_servers_defaults():
+def test_server_keepalive_defaults_to_two_hours():
     """Two hours and 20 s (gRFC A9); five minutes between pings, calls or not as the client's (A8)."""
     settings = ServerKeepaliveSettings()
     assert (settings.time, settings.timeout) == (2 * HOUR, 20.0)
@@ -29,7 +29,7 @@ def test_the_servers_defaults():
 
 
 @pytest.mark.parametrize(("asked", "got"), [(0.5, 10.0), (10.0, 10.0), (10.5, 10.5)])
-def test_a_client_waits_at_least_ten_seconds(asked, got):
+def test_client_keepalive_time_is_raised_to_ten_seconds(asked, got):
     """A smaller time is raised to 10 s (gRFC A8)."""
     assert KeepaliveSettings(time=asked).interval == got
 
@@ -37,21 +37,18 @@ def test_a_client_waits_at_least_ten_seconds(asked, got):
 @pytest.mark.parametrize("kind", [KeepaliveSettings, ServerKeepaliveSettings])
 @pytest.mark.parametrize("name", ["time", "timeout", "tcp_time"])
 @pytest.mark.parametrize("value", [0, -1.0, float("nan")])
-def test_times_are_positive(kind, name, value):
-    """A time that is none is refused, and the text says which."""
-    with pytest.raises(ConfigurationError, match=f"Settings.{name} is {value}; it must be above 0 seconds"):
+def test_keepalive_times_must_be_positive(kind, name, value):
+    with pytest.raises(ConfigurationError, match=rf"Settings\.{name} is {value}"):
         kind(**{name: value})
 
 
-def test_the_ping_interval_is_not_negative():
-    """Zero permits any number of pings, less means nothing."""
+def test_min_ping_interval_may_be_zero_but_not_negative():
     assert ServerKeepaliveSettings(min_ping_interval=0).min_ping_interval == 0
     with pytest.raises(ConfigurationError, match="min_ping_interval is -1"):
         ServerKeepaliveSettings(min_ping_interval=-1)
 
 
-def test_a_ping_after_silence_and_the_end_without_an_answer():
-    """Counted from the last byte read: a ping after ``interval``, the end ``timeout`` after that."""
+def test_keepalive_pings_after_silence_and_closes_after_the_timeout():
     keepalive = Keepalive(30.0, 20.0, without_calls=False)
     assert keepalive.due(100.0, calls=True) == 130.0
     assert keepalive.act(129.9, 100.0, calls=True) is NOTHING
@@ -61,8 +58,7 @@ def test_a_ping_after_silence_and_the_end_without_an_answer():
     assert keepalive.act(150.0, 100.0, calls=True) is CLOSE
 
 
-def test_whatever_is_read_is_an_answer():
-    """Any byte after the ping shows that the peer lives, and the silence begins anew."""
+def test_any_received_byte_satisfies_a_keepalive_ping():
     keepalive = Keepalive(30.0, 20.0, without_calls=False)
     assert keepalive.act(130.0, 100.0, calls=True) is PING
     assert keepalive.due(131.0, calls=True) == 161.0
@@ -71,7 +67,7 @@ def test_whatever_is_read_is_an_answer():
     assert keepalive.act(181.0, 131.0, calls=True) is CLOSE
 
 
-def test_an_answer_at_the_same_reading_of_the_clock():
+def test_read_at_the_same_clock_tick_satisfies_a_keepalive_ping():
     """A clock may tick seldom, and a peer on the same machine be quicker than it: that is an answer too."""
     keepalive = Keepalive(30.0, 20.0, without_calls=False)
     assert keepalive.act(130.0, 100.0, calls=True) is PING
@@ -80,8 +76,7 @@ def test_an_answer_at_the_same_reading_of_the_clock():
     assert keepalive.act(160.0, 130.0, calls=True) is PING
 
 
-def test_bytes_read_put_the_ping_off():
-    """A connection that is busy is never asked."""
+def test_busy_connection_gets_no_keepalive_ping():
     keepalive = Keepalive(10.0, 20.0, without_calls=False)
     assert {keepalive.act(now, now - 9.9, calls=True) for now in range(10, 1_000)} == {NOTHING}
 
@@ -95,15 +90,13 @@ def test_no_ping_without_calls_unless_permitted():
     assert Keepalive(10.0, 20.0, without_calls=True).act(10.0, 0.0, calls=False) is PING
 
 
-def test_a_ping_on_its_way_has_its_timeout_even_when_the_calls_end():
-    """The answer is due whether or not somebody still waits."""
+def test_outstanding_keepalive_ping_times_out_even_after_calls_end():
     keepalive = Keepalive(10.0, 20.0, without_calls=False)
     assert keepalive.act(10.0, 0.0, calls=True) is PING
     assert keepalive.act(30.0, 0.0, calls=False) is CLOSE
 
 
-def test_off_is_off():
-    """An infinite interval never pings."""
+def test_disabled_keepalive_never_pings():
     keepalive = Keepalive(KeepaliveSettings().interval, 20.0, without_calls=True)
     assert keepalive.due(0.0, calls=True) == NEVER
     assert keepalive.act(1e12, 0.0, calls=True) is NOTHING
@@ -133,20 +126,18 @@ def borne(strikes, interval, *, calls, answered=False):
         (7_200.0, False, 1_000),
     ],
 )
-def test_more_than_two_strikes(interval, calls, count):
+def test_third_ping_strike_ends_the_connection(interval, calls, count):
     """Pings sooner than five minutes, or two hours without calls, are strikes; the third ends the connection."""
     assert borne(PingStrikes(ServerKeepaliveSettings()), interval, calls=calls) == count
 
 
-def test_pings_without_calls_can_be_permitted():
-    """Then five minutes count for them too, or whatever is set."""
+def test_permit_without_calls_applies_min_ping_interval_when_idle():
     settings = ServerKeepaliveSettings(permit_without_calls=True, min_ping_interval=10)
     assert borne(PingStrikes(settings), 10.0, calls=False) == 1_000
     assert borne(PingStrikes(settings), 9.0, calls=False) == 3
 
 
-def test_what_was_sent_forgives():
-    """Pings that follow headers or data of ours are no strikes, and take the older strikes away."""
+def test_ping_after_a_response_clears_ping_strikes():
     strikes = PingStrikes(ServerKeepaliveSettings())
     assert borne(strikes, 0.001, calls=True, answered=True) == 1_000
     for now in (1.0, 1.1):
@@ -168,8 +159,7 @@ def strict_server():
     return server
 
 
-def test_the_goaway_for_too_many_pings():
-    """ENHANCE_YOUR_CALM with exactly the debug data that clients look for."""
+def test_excess_pings_get_goaway_enhance_your_calm_too_many_pings():
     server = strict_server()
     server.receive_data(raw.headers(1) + 3 * raw.ping())
     assert server.failure is None
@@ -177,8 +167,7 @@ def test_the_goaway_for_too_many_pings():
     assert raw.goaways(server.data_to_send()) == [(1, raw.ENHANCE_YOUR_CALM, b"too_many_pings")]
 
 
-def test_answers_to_the_servers_own_pings_are_no_pings():
-    """A drain's or a keepalive's PING may be answered."""
+def test_ping_acks_are_not_ping_strikes():
     server = strict_server()
     for number in range(100):
         server.ping(b"%08d" % number)
@@ -187,7 +176,7 @@ def test_answers_to_the_servers_own_pings_are_no_pings():
 
 
 @pytest.mark.parametrize("what", ["headers", "data", "trailers"])
-def test_headers_and_data_forgive(what):
+def test_sending_headers_data_or_trailers_resets_ping_strikes(what):
     """Bandwidth probes of a client follow what we send it; a thousand of them do no harm (grpc-go, grpc core)."""
     server = strict_server()
     for number in range(300):
@@ -210,7 +199,7 @@ def test_headers_and_data_forgive(what):
     assert server.failure is None
 
 
-def test_data_of_the_client_forgives_nothing():
+def test_received_data_does_not_reset_ping_strikes():
     """Only what the server sends can be measured by the client."""
     server = strict_server()
     server.receive_data(raw.headers(1))

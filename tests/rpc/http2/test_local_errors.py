@@ -1,4 +1,4 @@
-"""What our own caller may not do raises LocalProtocolError and changes nothing."""
+"""Misuse of the connection API raises LocalProtocolError and changes no state."""
 
 import pytest
 
@@ -53,8 +53,7 @@ CLIENT_MISTAKES = {
 
 
 @pytest.mark.parametrize("name", CLIENT_MISTAKES)
-def test_a_mistake_of_the_client_changes_nothing(name):
-    """The error is raised before anything is queued or any state moves; the call before it stands."""
+def test_client_wire_api_misuse_raises_without_changing_state(name):
     pair = Pair()
     stream_id = fresh_request(pair)
     pair.client.wire.data_to_send()
@@ -109,8 +108,7 @@ SERVER_MISTAKES = {
 
 
 @pytest.mark.parametrize("name", SERVER_MISTAKES)
-def test_a_mistake_of_the_server_changes_nothing(name):
-    """As on the client; what was sent before the mistake still arrives."""
+def test_server_wire_api_misuse_raises_without_changing_state(name):
     pair = Pair()
     stream_id = fresh_request(pair)
     with pytest.raises(LocalProtocolError):
@@ -121,7 +119,7 @@ def test_a_mistake_of_the_server_changes_nothing(name):
         assert len(pair.client.of(TrailersReceived)) == 1
 
 
-def test_headers_that_the_peer_does_not_accept_are_refused_here():
+def test_headers_over_the_peers_list_limit_are_rejected_locally():
     """A list above the peer's MAX_HEADER_LIST_SIZE is not sent; early fields count (RFC 9113 §10.5.1)."""
     pair = Pair()
     wire = pair.client.wire
@@ -142,7 +140,7 @@ def test_headers_that_the_peer_does_not_accept_are_refused_here():
 
 
 @pytest.mark.parametrize("why", ["goaway", "failure", "limit", "ids"])
-def test_no_stream_can_be_opened_when_there_may_be_none(why):
+def test_open_stream_raises_after_goaway_failure_limit_or_id_exhaustion(why):
     """After a GOAWAY, after a failure, above the peer's limit, and when the ids are used up (RFC 9113 §5.1.1)."""
     pair = Pair()
     wire = pair.client.wire

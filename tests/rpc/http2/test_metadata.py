@@ -54,8 +54,7 @@ def test_metadata_arrives_as_it_was_given(pairs):
     st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN, "grpc-timeout", "grpc-x"])), st.one_of(TEXT, st.binary())
 )
 @fuzz(300)
-def test_what_can_be_given_is_well_formed(key, value):
-    """A pair is refused by its name, or makes a header list that the peer's HTTP/2 finds no fault with."""
+def test_metadata_pair_is_rejected_or_encodes_to_a_valid_http2_field(key, value):
     named = pytest.raises(LocalProtocolError, match=re.escape(repr(key)))
     if key in (*RESERVED, *FORBIDDEN) or key.startswith("grpc-") or isinstance(value, bytes) != key.endswith("-bin"):
         with named:
@@ -70,7 +69,7 @@ def test_what_can_be_given_is_well_formed(key, value):
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN])), TEXT), max_size=8))
 @fuzz(200)
-def test_what_was_received_can_be_given_on(pairs):
+def test_received_metadata_can_always_be_forwarded(pairs):
     """The protocol's own fields are not metadata, so a proxy may pass on all that it was given."""
     fields = [(key.encode(), value.encode()) for key, value in pairs if not key.endswith("-bin")]
     received = decode_metadata(fields)
@@ -131,16 +130,14 @@ def test_metadata_that_cannot_be_sent_is_an_error_that_names_it(key, value, comp
     assert repr(key) in str(caught.value)
 
 
-def test_a_bytearray_is_bytes():
-    """Binary values may be bytearrays; what is changed later is not sent."""
+def test_bytearray_metadata_value_is_copied_when_encoded():
     value = bytearray(b"\0\1")
     fields = encode_metadata({"x-bin": value})
     value[0] = 9
     assert decode_metadata(fields)["x-bin"] == b"\0\1"
 
 
-def test_what_is_not_metadata_is_left_out():
-    """The protocol's own fields never reach the user, nor do values that gRPC does not allow."""
+def test_protocol_and_non_ascii_fields_are_excluded_from_metadata():
     fields = [
         (b"te", b"trailers"),
         (b"content-type", b"application/grpc"),
@@ -172,7 +169,7 @@ def test_what_is_not_metadata_is_left_out():
         (b"+/+/", [b"\xfb\xff\xbf"]),
     ],
 )
-def test_binary_values_are_split_and_decoded(value, decoded):
+def test_binary_metadata_is_split_at_commas_and_base64_decoded(value, decoded):
     """Padded and unpadded base64 are accepted; joined values are split at commas first (PROTOCOL-HTTP2)."""
     assert decode_metadata([(b"x-bin", value)]).getall("x-bin") == decoded
 
@@ -203,8 +200,7 @@ def test_broken_base64_is_an_error(value):
 @pytest.mark.slow
 @given(st.binary(max_size=200))
 @fuzz(200)
-def test_binary_values_survive(value):
-    """Unpadded base64 out, padded or unpadded in."""
+def test_binary_metadata_round_trips_as_unpadded_base64(value):
     encoded = encode_binary(value)
     assert b"=" not in encoded
     assert decode_binary(encoded) == decode_binary(b64encode(value)) == value
@@ -215,8 +211,7 @@ def test_binary_values_survive(value):
 @example(b"=")
 @example(b"====")
 @fuzz(300)
-def test_any_binary_value_is_decoded_or_refused(value):
-    """Whatever a peer sends under -bin gives bytes or ValueError."""
+def test_decoding_arbitrary_binary_metadata_raises_only_value_error(value):
     with contextlib.suppress(ValueError):
         assert isinstance(decode_binary(value), bytes)
 
@@ -224,8 +219,7 @@ def test_any_binary_value_is_decoded_or_refused(value):
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.binary(max_size=12), st.binary(max_size=20)), max_size=5))
 @fuzz(200)
-def test_any_fields_give_metadata_or_one_error(fields):
-    """No field of a peer ends in another exception than ValueError."""
+def test_decoding_arbitrary_metadata_fields_raises_only_value_error(fields):
     try:
         for key, value in decode_metadata(fields).items():
             assert isinstance(key, str)
@@ -264,7 +258,7 @@ def test_a_status_message_is_percent_encoded(text, encoded):
 @pytest.mark.slow
 @given(st.text(max_size=80) | st.text(" %a\n", max_size=8))
 @fuzz(300)
-def test_any_status_message_survives(text):
+def test_any_status_message_round_trips_through_percent_encoding(text):
     """Every text of Unicode scalar values comes back, from a field that has no blank at an end (RFC 9113 §8.2.1)."""
     sent = encode_message(text)
     assert all(0x20 <= byte <= 0x7E for byte in sent)
@@ -274,8 +268,7 @@ def test_any_status_message_survives(text):
 
 @given(st.text(st.characters(min_codepoint=0xD800, max_codepoint=0xDFFF, categories=["Cs"]), max_size=5))
 @fuzz(30)
-def test_lone_surrogates_do_not_stop_a_status(text):
-    """A message that is not Unicode still arrives, as question marks."""
+def test_lone_surrogates_in_a_status_message_become_question_marks(text):
     assert decode_message(encode_message(text)) == "?" * len(text)
 
 

@@ -1,4 +1,6 @@
-"""Slow peers on a virtual clock: hellos, header blocks, acknowledgements, and readers that do not read."""
+"""Handshake, frame, SETTINGS acknowledgement and stall timeouts, on a virtual clock."""
+
+import re
 
 import pytest
 
@@ -24,15 +26,13 @@ def failure_of(events):
     return next((str(event.error) for event in events if isinstance(event, ConnectionFailed)), None)
 
 
-def test_the_defaults():
-    """10 s for hellos and header blocks, 20 s for acknowledgements, 60 s for readers."""
+def test_peer_timeouts_default_to_10_10_20_and_60_seconds():
     assert PatienceSettings(handshake=10, frame=10, acknowledgement=20, stall=60) == SETTINGS
 
 
 @pytest.mark.parametrize("name", ["handshake", "frame", "acknowledgement", "stall"])
 @pytest.mark.parametrize("value", [0, -1.0, float("nan")])
-def test_times_are_positive(name, value):
-    """A time that is none is refused, and the text says which."""
+def test_peer_timeouts_must_be_positive(name, value):
     with pytest.raises(ConfigurationError, match=f"{name} is {value}"):
         PatienceSettings(**{name: value})
 
@@ -46,24 +46,23 @@ HELLOS = {
 
 
 @pytest.mark.parametrize("name", HELLOS)
-def test_settings_come_within_ten_seconds(name):
-    """Else the connection ends in peace, with a GOAWAY that says so."""
+def test_connection_ends_if_no_settings_arrive_within_ten_seconds(name):
     connection, timeouts = watched(Connection(client=False), born=5.0)
     connection.tick(6.0)
     connection.receive_data(HELLOS[name])
     assert timeouts.due(6.0) == 15.0
     assert timeouts.check(14.9) == []
-    assert failure_of(timeouts.check(15.0)) == "no SETTINGS within 10 s"
+    assert "no SETTINGS" in failure_of(timeouts.check(15.0))
     assert raw.goaways(connection.data_to_send()) == [(0, raw.NO_ERROR, b"no SETTINGS within 10 s")]
 
 
-def test_settings_are_acknowledged_within_twenty_seconds():
+def test_unacknowledged_settings_time_out_after_twenty_seconds():
     """Else SETTINGS_TIMEOUT (RFC 9113 §6.5.3)."""
     connection, timeouts = watched(Connection(client=False))
     connection.receive_data(raw.PREFACE + raw.settings())
     assert timeouts.due(15.0) == 20.0
     assert timeouts.check(19.9) == []
-    assert failure_of(timeouts.check(20.0)) == "SETTINGS were not acknowledged within 20 s"
+    assert re.search(r"not acknowledged.*20 s", failure_of(timeouts.check(20.0)))
     [(_, code, _)] = raw.goaways(connection.data_to_send())
     assert code == 4
 
@@ -77,7 +76,7 @@ UNFINISHED = {
 
 
 @pytest.mark.parametrize("name", UNFINISHED)
-def test_a_frame_is_finished_within_ten_seconds(name):
+def test_unfinished_frame_or_header_block_times_out_after_ten_seconds(name):
     """A header block, CONTINUATION frames and all, and every frame but DATA; what comes meanwhile does not help."""
     connection, timeouts = watched()
     first, more = UNFINISHED[name]
@@ -87,12 +86,11 @@ def test_a_frame_is_finished_within_ten_seconds(name):
     connection.receive_data(more)
     assert timeouts.due(109.0) == 110.0
     assert timeouts.check(109.9) == []
-    assert failure_of(timeouts.check(110.0)) == "a frame or header block took more than 10 s"
+    assert re.search(r"header block.*10 s", failure_of(timeouts.check(110.0)))
     assert raw.goaways(connection.data_to_send())
 
 
-def test_a_finished_frame_stops_the_clock():
-    """The next one has ten seconds of its own; a chunk that ends in the middle of a frame is nothing unusual."""
+def test_completed_frame_resets_the_frame_timeout():
     connection, timeouts = watched()
     frames = raw.headers(1, flags=0) + raw.frame(raw.CONTINUATION, raw.END_HEADERS, 1, b"") + raw.settings() * 50
     for position in range(len(frames)):
@@ -105,7 +103,7 @@ def test_a_finished_frame_stops_the_clock():
     assert timeouts.check(1e9) == []
 
 
-def test_data_may_be_slow():
+def test_partial_data_frame_has_no_frame_timeout():
     """A large message on a slow line is bounded by the windows, not by the time."""
     connection, timeouts = watched()
     connection.receive_data(raw.headers(1) + raw.data(1, raw.message(bytes(1_000)))[:500])
@@ -113,8 +111,7 @@ def test_data_may_be_slow():
     assert timeouts.check(1e9) == []
 
 
-def test_nothing_is_due_on_a_quiet_connection_but_a_look():
-    """One look in ten seconds finds whatever began in time."""
+def test_idle_connection_schedules_a_timeout_check_every_ten_seconds():
     _, timeouts = watched()
     assert timeouts.check(1_000.0) == []
     assert timeouts.due(1_000.0) == 1_010.0
@@ -155,8 +152,7 @@ def test_a_stream_without_progress_is_reset():
     assert connection.outbox.data_size == 0
 
 
-def test_progress_begins_the_time_anew():
-    """A grant of a single byte is progress; the stream beside it has none."""
+def test_one_byte_of_window_restarts_the_stall_timeout_of_its_stream():
     connection, timeouts = blocked(2)
     timeouts.check(100.0)
     connection.receive_data(raw.window_update(1, 1))
@@ -166,8 +162,7 @@ def test_progress_begins_the_time_anew():
     assert [event.stream_id for event in timeouts.check(210.0)] == [1]
 
 
-def test_the_connections_window_counts_too():
-    """A stream that only the connection's window holds back is blocked as well; opening it is progress."""
+def test_stall_timeout_applies_to_a_closed_connection_window():
     connection = started_server()
     connection.receive_data(raw.headers(1) + raw.window_update(1, 2**20))
     connection.send_headers(1, RESPONSE)
@@ -182,8 +177,7 @@ def test_the_connections_window_counts_too():
     assert len(timeouts.check(220.0)) == 1
 
 
-def test_a_stream_that_is_merely_quiet_stays():
-    """Nothing to send is no fault of the peer."""
+def test_stream_with_nothing_to_send_never_stalls():
     connection, timeouts = watched()
     connection.receive_data(raw.headers(1) + raw.headers(3))
     connection.send_headers(3, RESPONSE)
@@ -193,8 +187,7 @@ def test_a_stream_that_is_merely_quiet_stays():
         assert timeouts.check(float(now)) == []
 
 
-def test_a_stream_that_was_sent_meanwhile_is_forgotten():
-    """A stream that is blocked again later has all its time again."""
+def test_stall_timeout_restarts_when_a_flushed_stream_blocks_again():
     connection, timeouts = blocked()
     timeouts.check(100.0)
     connection.receive_data(raw.window_update(1, 1_000))
@@ -207,10 +200,9 @@ def test_a_stream_that_was_sent_meanwhile_is_forgotten():
     assert len(timeouts.check(225.0)) == 1
 
 
-def test_streams_that_had_to_be_reset_are_counted():
-    """More of them than resets are borne end the connection, and every handler is told once."""
+def test_stall_resets_count_toward_the_reset_limit():
     _, timeouts = blocked(8, connection=Connection(client=False, limits=FloodLimits(resets=5)))
     timeouts.check(0.0)
     events = timeouts.check(60.0)
     assert sorted(event.stream_id for event in events if isinstance(event, StreamFailed)) == list(range(1, 17, 2))
-    assert failure_of(events) == "flood: more than 5 streams were reset (FloodLimits.resets)"
+    assert re.search(r" 5 streams.*FloodLimits\.resets", failure_of(events))

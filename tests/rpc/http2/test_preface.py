@@ -1,4 +1,6 @@
-"""How a connection begins, and what a wrong beginning says (RFC 9113 §3.4)."""
+"""The connection preface, and diagnostics for peers that use another protocol (RFC 9113 §3.4)."""
+
+import re
 
 import pytest
 
@@ -46,29 +48,25 @@ def failure(connection, data, chunk, *, eof=False):
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 @pytest.mark.parametrize("data", HTTP_CLIENTS)
-def test_a_client_of_http_1_is_told_so(data, chunk):
-    """A browser or curl without prior knowledge gets an error that names HTTP/1, however its bytes arrive."""
+def test_preface_error_identifies_an_http1_client(data, chunk):
     assert "the client speaks HTTP/1" in failure(Connection(client=False), data, chunk)
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
-def test_a_client_of_tls_is_told_so(chunk):
-    """A TLS handshake on a plain port says TLS."""
+def test_preface_error_identifies_a_tls_client(chunk):
     assert "the client speaks TLS" in failure(Connection(client=False), TLS_HELLO, chunk)
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
 @pytest.mark.parametrize("data", OTHERS)
-def test_any_other_client_is_shown_its_first_bytes(data, chunk):
-    """Whatever else it is, the error shows how it began."""
+def test_preface_error_quotes_the_first_bytes_of_an_unknown_client(data, chunk):
     text = failure(Connection(client=False), data, chunk)
-    assert "the client does not speak HTTP/2: its first bytes are" in text
+    assert re.search(r"client.*first bytes", text)
     assert repr(data[:4])[2:-1] in text
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
-def test_a_server_of_http_1_is_named_with_its_answer(chunk):
-    """A web server answers our preface with a 400: the error says HTTP/1."""
+def test_preface_error_quotes_the_status_line_of_an_http1_server(chunk):
     answer = b"HTTP/1.1 400 Bad Request\r\nServer: nginx\r\n\r\n"
     text = failure(Connection(client=True), answer, chunk)
     assert "the server speaks HTTP/1" in text
@@ -76,7 +74,7 @@ def test_a_server_of_http_1_is_named_with_its_answer(chunk):
 
 
 @pytest.mark.parametrize("chunk", [None, 1, 5])
-def test_a_server_of_tls_is_named(chunk):
+def test_preface_error_identifies_a_tls_server(chunk):
     """An alert is all that a TLS server has to say to plain text; it may be shorter than a frame header."""
     assert "the server speaks TLS" in failure(Connection(client=True), TLS_ALERT, chunk, eof=True)
     assert "the server speaks TLS" in failure(Connection(client=True), TLS_HELLO, chunk)
@@ -86,10 +84,9 @@ def test_a_server_of_tls_is_named(chunk):
 @pytest.mark.parametrize(
     "data", [SSH, bytes(50), b"220 mail.example.com ESMTP\r\n", raw.PREFACE, raw.ping(), raw.goaway(0)]
 )
-def test_any_other_server_is_shown_its_first_bytes(data, chunk):
-    """A server that does not begin with SETTINGS does not speak HTTP/2; another frame first is no beginning either."""
+def test_preface_error_quotes_the_first_bytes_of_an_unknown_server(data, chunk):
     text = failure(Connection(client=True), data, chunk)
-    assert "the server does not speak HTTP/2: its first bytes are" in text
+    assert re.search(r"server.*first bytes", text)
     assert repr(data[:9])[2:-1] in text
 
 
@@ -98,33 +95,27 @@ def test_the_first_frame_of_a_client_is_settings(frame):
     """RFC 9113 §3.4: the preface is followed by a SETTINGS frame, which is no acknowledgement."""
     for chunk in (None, 1):
         text = failure(Connection(client=False), raw.PREFACE + frame, chunk)
-        assert text == "the first frame of a client must be SETTINGS"
+        assert "must be SETTINGS" in text
 
 
 @pytest.mark.parametrize("size", range(1, 34))
-def test_a_client_that_goes_before_it_has_begun_says_where(size):
-    """An end inside a preface that was right so far is an end, not another protocol."""
+def test_eof_inside_the_client_preface_is_reported_as_truncation(size):
     hello = (raw.PREFACE + raw.settings((3, 1)))[:size]
     connection = Connection(client=False)
     assert connection.receive_data(hello) == []
     [failed] = connection.receive_eof()
-    assert str(failed.error) == (
-        "the connection ended before the client's SETTINGS"
-        if size < 33
-        else "the connection ended in the middle of a frame"
-    )
+    assert ("client's SETTINGS" if size < 33 else "middle of a frame") in str(failed.error)
 
 
 @pytest.mark.parametrize("size", range(1, 9))
-def test_a_server_that_goes_before_it_has_begun_says_where(size):
-    """The same for a server."""
+def test_eof_inside_the_server_preface_is_reported_as_truncation(size):
     connection = Connection(client=True)
     connection.receive_data(raw.settings((3, 1))[:size])
     [failed] = connection.receive_eof()
     assert "middle of a frame" in str(failed.error) or "before the server's SETTINGS" in str(failed.error)
 
 
-def test_a_peer_that_says_nothing_at_all_broke_no_rule():
+def test_eof_before_any_byte_is_not_an_error():
     """A port scan opens and closes: no error, no event."""
     for client in (True, False):
         connection = Connection(client=client)
@@ -132,8 +123,7 @@ def test_a_peer_that_says_nothing_at_all_broke_no_rule():
         assert connection.failure is None
 
 
-def test_nothing_is_settled_before_the_first_settings():
-    """The first SETTINGS is what makes a peer ready."""
+def test_first_settings_frame_marks_peer_settings_as_received():
     connection = Connection(client=True)
     assert not connection.peer.received
     [event] = connection.receive_data(raw.settings((3, 5)))

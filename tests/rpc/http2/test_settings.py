@@ -21,8 +21,7 @@ from support import rawframes as raw
         ("send_high_water", 1, 2**32 - 1),
     ],
 )
-def test_a_bad_setting_is_named_with_its_range(name, low, high):
-    """A value out of range raises when it is given, and the text says what is allowed."""
+def test_out_of_range_wire_setting_is_rejected_with_its_range(name, low, high):
     for value in (low, high):
         assert getattr(WireSettings(**{name: value}), name) == value
     for value in (low - 1, high + 1, -1):
@@ -32,21 +31,18 @@ def test_a_bad_setting_is_named_with_its_range(name, low, high):
 
 
 @pytest.mark.parametrize("name", FloodLimits.__slots__)
-def test_a_bad_limit_is_named(name):
-    """Every limit of abuse is positive."""
+def test_zero_flood_limit_is_rejected_by_name(name):
     with pytest.raises(ConfigurationError, match=name):
         FloodLimits(**{name: 0})
 
 
-def test_the_defaults_are_those_of_the_protocol_and_of_grpc():
-    """What the first SETTINGS of each side says by default."""
+def test_default_settings_frame_has_the_expected_values_for_each_role():
     pairs = dict(WireSettings().pairs(client=False))
     assert pairs == {1: 4_096, 4: 262_144, 5: 262_144, 6: 16_384, 3: 100}
     assert dict(WireSettings().pairs(client=True)) == {1: 4_096, 4: 262_144, 5: 262_144, 6: 16_384, 2: 0}
 
 
-def test_the_first_frame_says_what_was_set():
-    """The settings reach the wire."""
+def test_first_settings_frame_carries_the_configured_values():
     settings = WireSettings(
         stream_window=70_000, max_concurrent_streams=7, max_frame_size=20_000, max_header_list=9_999
     )
@@ -55,7 +51,7 @@ def test_the_first_frame_says_what_was_set():
     assert dict(parse_settings(payload, 0, len(payload))) == {1: 4_096, 4: 70_000, 5: 20_000, 6: 9_999, 3: 7}
 
 
-def test_a_peer_has_the_defaults_until_it_speaks():
+def test_peer_settings_have_protocol_defaults_until_received():
     """RFC 9113 §6.5.2, and 100 streams as gRPC clients assume."""
     peer = PeerSettings(peer_is_client=False)
     assert (peer.initial_window, peer.max_frame_size, peer.header_table_size) == (65_535, 16_384, 4_096)
@@ -64,7 +60,7 @@ def test_a_peer_has_the_defaults_until_it_speaks():
     assert (peer.max_concurrent_streams, peer.received) == (2**32 - 1, True)
 
 
-def test_the_last_of_equal_settings_counts_and_each_is_checked():
+def test_last_duplicate_setting_wins_and_each_is_validated():
     """RFC 9113 §6.5.3: values are processed in the order in which they appear."""
     peer = PeerSettings(peer_is_client=True)
     peer.apply([(4, 1), (4, 2), (0xBEEF, 9), (6, 500), (2, 1)])
@@ -74,7 +70,7 @@ def test_the_last_of_equal_settings_counts_and_each_is_checked():
     assert caught.value.error_code is ErrorCodes.FLOW_CONTROL_ERROR
 
 
-def test_a_client_takes_no_pushes():
+def test_client_rejects_enable_push_from_a_server():
     """A client says so, and a server must not say that it would take any (RFC 9113 §6.5.2)."""
     PeerSettings(peer_is_client=False).apply([(2, 0)])
     with pytest.raises(RemoteProtocolError):

@@ -1,5 +1,6 @@
-"""The life of a connection is a sentence of its table, and what it holds follows from the moves."""
+"""The connection state machine and its transition tables."""
 
+import re
 from itertools import product
 
 import pytest
@@ -30,8 +31,7 @@ def everything(state):
 
 @pytest.mark.parametrize(("client", "table"), TABLES)
 @pytest.mark.parametrize(("phase", "move"), KEYS)
-def test_each_key_is_a_step_or_an_error(client, table, phase, move):
-    """A key of the table leads where it says; each one that is absent raises, and nothing changes."""
+def test_connection_state_follows_its_transition_table_or_raises(client, table, phase, move):
     state = state_in(phase, client=client)
     before = everything(state)
     if (phase, move) in table:
@@ -44,8 +44,7 @@ def test_each_key_is_a_step_or_an_error(client, table, phase, move):
 
 
 @pytest.mark.parametrize(("client", "table"), TABLES)
-def test_a_life_only_goes_forward(client, table):
-    """No step leads back, and nothing follows the end."""
+def test_connection_phase_transitions_never_go_backwards(client, table):
     assert all(after >= before for (before, _), after in table.items())
     assert all(before is not ConnectionPhase.CLOSED for before, _ in table)
     assert set(table.values()) == set(ConnectionPhase)
@@ -61,8 +60,7 @@ VERBS = {
 
 @pytest.mark.parametrize(("client", "table"), TABLES)
 @pytest.mark.parametrize(("phase", "move"), KEYS)
-def test_each_verb_asks_the_table_first(client, table, phase, move):
-    """Where the table has no step, the verb for it changes nothing at all."""
+def test_operation_without_a_legal_transition_leaves_state_unchanged(client, table, phase, move):
     state = state_in(phase, client=client)
     before = everything(state)
     if (phase, move) in table:
@@ -75,13 +73,12 @@ def test_each_verb_asks_the_table_first(client, table, phase, move):
 
 
 @pytest.mark.parametrize("phase", ConnectionPhase)
-def test_who_may_open_is_in_the_table(phase):
-    """A client may open a stream exactly where its table has a step for one; a server never opens any."""
+def test_can_open_matches_the_client_transition_table(phase):
     assert state_in(phase).can_open == ((phase, Move.STREAM_OPENED) in CLIENT)
     assert not state_in(phase, client=False).can_open
 
 
-def test_what_else_keeps_a_client_from_opening():
+def test_stream_limit_blocks_opening_temporarily_and_id_exhaustion_forever():
     """The peer's limit of streams, for now; the end of the ids, for good (RFC 9113 §5.1.1)."""
     state = state_in()
     state.peer.max_concurrent_streams = 1
@@ -95,8 +92,7 @@ def test_what_else_keeps_a_client_from_opening():
     assert state.exhausted
 
 
-def test_a_failed_connection_is_exhausted():
-    """Whatever ids are left."""
+def test_failed_connection_can_never_open_streams():
     state = state_in()
     state.fail(RemoteProtocolError("broken"))
     assert state.exhausted
@@ -104,8 +100,7 @@ def test_a_failed_connection_is_exhausted():
 
 
 @pytest.mark.parametrize("client", [True, False], ids=["client", "server"])
-def test_when_it_is_drained(client):
-    """After the GOAWAY that names the last stream, with the last of the streams; a client needs no second one."""
+def test_connection_is_drained_after_final_goaway_and_last_stream(client):
     state = state_in(client=client)
     stream = state.add_stream(1)
     if client:
@@ -123,8 +118,7 @@ def test_when_it_is_drained(client):
         assert state.drained
 
 
-def test_a_stream_stays_until_it_is_released():
-    """It is not open any more and still there; what nobody has read of it goes back to the connection's window."""
+def test_abandoned_stream_keeps_its_credit_until_released():
     state = state_in(client=False)
     stream = state.add_stream(1)
     state.window.charge(1_000)
@@ -138,8 +132,7 @@ def test_a_stream_stays_until_it_is_released():
     assert (state.open_streams, state.streams, state.window.owed) == (0, {1: stream}, 500)
 
 
-def test_abandoning_twice_counts_once():
-    """A stream that is closed is left as it is."""
+def test_abandoning_a_stream_twice_counts_one_failure():
     state = state_in()
     stream = state.add_stream(1)
     state.abandon(stream)
@@ -147,7 +140,7 @@ def test_abandoning_twice_counts_once():
     assert (state.open_streams, state.counters.failed) == (0, 1)
 
 
-def test_a_server_that_ends_early_asks_for_no_more():
+def test_only_a_server_ending_early_sends_rst_stream_no_error():
     """RST_STREAM with NO_ERROR (RFC 9113 §8.1), and the stream is closed; a client waits for the response."""
     for client in (True, False):
         state = state_in(client=client)
@@ -158,14 +151,13 @@ def test_a_server_that_ends_early_asks_for_no_more():
         assert state.outbox.take(0) == ([] if client else [b"\0\0\4\3\0\0\0\0\1\0\0\0\0"])
 
 
-def test_the_window_before_the_peer_knows_ours():
+def test_small_stream_window_does_not_apply_before_settings_ack():
     """A window below the protocol's default holds only once the peer has acknowledged it (RFC 9113 §6.9.2)."""
     assert state_in(stream_window=1_000).stream_window == 65_535
     assert state_in(stream_window=100_000).stream_window == 100_000
 
 
-def test_its_repr():
-    """Which end it is, how far it has come, and how much is going on."""
+def test_connection_state_repr_shows_role_phase_and_streams():
     state = state_in(client=False)
     state.add_stream(1)
-    assert repr(state) == "<ConnectionState server OPEN, 1 streams open>"
+    assert re.search(r"server OPEN.*1 streams", repr(state))

@@ -1,4 +1,4 @@
-"""What is sent when: turns, coalescing, high water (design: "round robin over streams that have data and window")."""
+"""Send scheduling: round-robin over streams, coalescing, and high-water marks."""
 
 import gc
 from collections import Counter
@@ -72,7 +72,7 @@ def test_messages_of_many_streams_share_one_write():
     assert not client.wants_write
 
 
-def test_a_take_is_bounded():
+def test_data_to_send_stays_within_a_frame_of_its_budget():
     """One take gives about its budget, so control frames wait for no more than that."""
     client = wide()
     stream_id = client.open_stream(REQUEST)
@@ -110,8 +110,7 @@ def test_the_connection_window_is_shared_in_turns():
     assert sum(size for _, size in data_frames(client)) == 10
 
 
-def test_a_stream_without_window_holds_up_nobody():
-    """A stream whose own window is closed leaves its turn to the others and returns when it opens."""
+def test_stream_with_a_closed_window_does_not_block_other_streams():
     client = Connection(client=True)
     client.receive_data(raw.settings() + raw.window_update(0, 2**20))
     blocked, free = client.open_stream(REQUEST), client.open_stream(REQUEST)
@@ -134,8 +133,7 @@ def streams_alive():
 
 @pytest.mark.slow
 @pytest.mark.cpython
-def test_streams_that_were_reset_while_they_wait_for_window_are_forgotten():
-    """Calls that are cancelled while the connection's window is closed leave nothing behind."""
+def test_streams_reset_while_blocked_on_the_window_are_freed():
     client = Connection(client=True)
     client.receive_data(raw.settings())
     first = client.open_stream(REQUEST)
@@ -156,8 +154,7 @@ def test_streams_that_were_reset_while_they_wait_for_window_are_forgotten():
 
 @pytest.mark.slow
 @pytest.mark.cpython
-def test_streams_that_waited_for_window_are_forgotten_when_they_are_done():
-    """A stream that waited has its turn once the window opens, and leaves the queue for good."""
+def test_streams_once_blocked_on_the_window_are_freed_when_done():
     client = Connection(client=True)
     client.receive_data(raw.settings())
     before = streams_alive()
@@ -176,8 +173,7 @@ def test_streams_that_waited_for_window_are_forgotten_when_they_are_done():
     assert not client.wants_write
 
 
-def test_queued_messages_keep_a_high_water_mark():
-    """``send_message`` says when to wait; a watched stream is named once when half of the mark is left."""
+def test_sender_pauses_at_high_water_mark_and_resumes_at_half():
     client = wide(send_high_water=100_000)
     stream_id = client.open_stream(REQUEST)
     assert client.send_message(stream_id, bytes(100_000 - 5))
@@ -193,8 +189,7 @@ def test_queued_messages_keep_a_high_water_mark():
     assert client.take_drained() == []
 
 
-def test_a_watched_stream_is_named_once_however_many_turns_it_takes():
-    """One take may give several frames of a watched stream; it is named once."""
+def test_drained_stream_is_reported_once_across_several_frames():
     client = wide(send_high_water=200_000)
     stream_id = client.open_stream(REQUEST)
     client.send_message(stream_id, bytes(300_000))
@@ -204,8 +199,7 @@ def test_a_watched_stream_is_named_once_however_many_turns_it_takes():
 
 
 @pytest.mark.parametrize("end", ["reset", "peer reset", "goaway", "release", "eof", "error"])
-def test_a_watched_stream_that_ends_is_named(end):
-    """Whoever waits for room is woken when the stream ends instead."""
+def test_stream_under_backpressure_is_reported_drained_when_it_ends(end):
     client = wide()
     stream_id = client.open_stream(REQUEST)
     client.send_message(stream_id, bytes(100_000))
@@ -278,8 +272,7 @@ def test_a_half_close_with_nothing_left_is_an_empty_frame():
     assert raw.split(client.data_to_send()) == [(raw.DATA, raw.END_STREAM, stream_id, b"")]
 
 
-def test_the_hello_is_there_from_the_start():
-    """A client's preface and SETTINGS, and the enlarged connection window, are queued when it is made."""
+def test_new_connection_queues_preface_settings_and_window_update():
     client, server = Connection(client=True), Connection(client=False)
     assert client.wants_write
     assert server.wants_write
@@ -292,8 +285,7 @@ def test_the_hello_is_there_from_the_start():
     assert [kind for kind, *_ in raw.split(exact.data_to_send())] == [raw.SETTINGS]
 
 
-def test_what_is_abandoned_is_not_sent():
-    """After a reset neither queued messages nor trailers of that stream leave."""
+def test_reset_discards_queued_messages_and_trailers():
     pair = Pair()
     stream_id = pair.open(b"request")
     pair.pump()

@@ -294,8 +294,7 @@ class Conversation:
 
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("side", ["client", "server"])
-def test_a_random_conversation_means_the_same_to_h2(side, seed):
-    """Sixty to two hundred random moves: same messages, statuses, metadata and windows at both ends, at all times."""
+def test_random_traffic_with_the_h2_library_agrees_on_messages_and_windows(side, seed):
     random = Random(seed)
     talk = Conversation(random, ours_is_client=side == "client", settings=SETTINGS[seed % len(SETTINGS)])
     for _ in range(random.randint(60, 200)):
@@ -308,8 +307,7 @@ def test_a_random_conversation_means_the_same_to_h2(side, seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_frames_of_h2_with_padding_mean_the_same(seed):
-    """Padded DATA costs both ends the same window."""
+def test_padded_data_from_h2_is_charged_equally_on_both_sides(seed):
     random = Random(seed)
     peer, server = H2Peer(client=True), Connection(client=False)
     server.receive_data(peer.take())

@@ -1,4 +1,4 @@
-"""How streams end: resets, early answers, release, slots (RFC 9113 §5.1, §6.4, §8.1; CVE-2023-44487)."""
+"""Stream closing: resets, early responses, release and limits (RFC 9113 §5.1, §6.4, §8.1; CVE-2023-44487)."""
 
 import pytest
 
@@ -26,7 +26,7 @@ from support.wirepair import (
 )
 
 
-def test_a_client_that_cancels_tells_the_server_why():
+def test_client_reset_delivers_its_cancel_code_to_the_server():
     """RST_STREAM carries the code of the caller, CANCEL and not NO_ERROR (grpclib sends 0)."""
     pair = Pair()
     stream_id = pair.open(b"request")
@@ -40,8 +40,7 @@ def test_a_client_that_cancels_tells_the_server_why():
     assert_whole(pair.server)
 
 
-def test_a_server_that_gives_up_tells_the_client_why():
-    """A reset of the server arrives with its code, after what it had sent."""
+def test_server_reset_delivers_its_code_after_earlier_messages():
     pair = Pair()
     stream_id = pair.open(b"request", end=True)
     pair.pump()
@@ -55,8 +54,7 @@ def test_a_server_that_gives_up_tells_the_client_why():
 
 
 @pytest.mark.parametrize("awaited", [True, False])
-def test_an_answer_that_crosses_the_reset(awaited):
-    """The trailers of an abandoned call are reported once, if they are of interest, and nothing else of it."""
+def test_trailers_crossing_a_reset_are_reported_only_if_awaited(awaited):
     pair = Pair()
     stream_id = pair.open(b"request", end=True)
     pair.pump()
@@ -94,8 +92,7 @@ def test_resets_that_cross_end_the_stream_once():
     assert_balanced(pair)
 
 
-def test_a_reset_of_a_stream_that_is_gone_is_nothing():
-    """Resetting or releasing an unknown or closed stream has no effect and sends nothing."""
+def test_resetting_a_closed_or_unknown_stream_sends_nothing():
     pair = Pair()
     pair.client.wire.reset_stream(77, raw.CANCEL)
     pair.client.wire.release(77)
@@ -131,8 +128,7 @@ def test_a_server_that_ends_early_sends_trailers_then_reset_no_error():
     assert_balanced(pair)
 
 
-def test_what_still_arrives_after_an_early_answer_is_dropped():
-    """The request that was on its way does not disturb a stream that was answered, read or released."""
+def test_request_data_after_an_early_response_is_dropped():
     for released in (False, True):
         pair = Pair()
         stream_id = pair.open(b"one")
@@ -185,8 +181,7 @@ def test_a_server_that_releases_without_an_answer_cancels(ended):
     assert raw.resets(pair.server.wire.data_to_send()) == [(stream_id, raw.CANCEL)]
 
 
-def test_an_answer_is_flushed_after_its_release():
-    """A server may be done with a call whose reply still waits for window: all of it arrives."""
+def test_queued_response_is_still_flushed_after_stream_release():
     pair = Pair(client=WireSettings(stream_window=65_535))
     stream_id = pair.open(b"request", end=True)
     pair.pump()
@@ -200,8 +195,7 @@ def test_an_answer_is_flushed_after_its_release():
     assert pair.server.wire.streams == {}
 
 
-def test_what_arrives_while_an_answer_is_flushed_is_dropped():
-    """After its release nothing of a stream is reported, and its bytes go back to the connection at once."""
+def test_data_for_a_released_stream_is_dropped_and_its_credit_returned():
     pair = Pair(client=WireSettings(stream_window=65_535))
     stream_id = pair.open()
     pair.pump()
@@ -234,7 +228,7 @@ def test_messages_that_came_before_a_reset_can_still_be_taken():
     assert_whole(pair.server)
 
 
-def test_a_stream_counts_until_its_handler_has_ended():
+def test_reset_streams_count_toward_the_limit_until_released():
     """Streams that the peer has reset count until they are released: twice the limit may be alive (CVE-2023-44487)."""
     pair = Pair(server=WireSettings(max_concurrent_streams=3))
     for _ in range(6):
@@ -268,7 +262,7 @@ def test_too_many_streams_are_refused_one_by_one():
     assert server.failure is None
 
 
-def test_a_client_waits_for_a_slot():
+def test_client_opens_streams_only_within_max_concurrent_streams():
     """The client assumes 100 streams until SETTINGS arrive, then what they say, none included."""
     client = Connection(client=True)
     streams = [client.open_stream(REQUEST) for _ in range(100)]
@@ -286,8 +280,7 @@ def test_a_client_waits_for_a_slot():
     assert not client.can_open
 
 
-def test_a_stream_counts_until_both_sides_have_ended():
-    """``open_streams`` is what the peer's MAX_CONCURRENT_STREAMS is about: open and half-closed ones."""
+def test_half_closed_stream_counts_as_open():
     pair = Pair()
     stream_id = pair.open(end=True)
     pair.pump()
@@ -299,8 +292,7 @@ def test_a_stream_counts_until_both_sides_have_ended():
     assert stream_id in pair.client.wire.streams, "until it is released"
 
 
-def test_the_end_of_the_bytes_fails_what_is_open():
-    """When the peer closes, each open stream fails once with UNAVAILABLE; what was complete stays so."""
+def test_eof_fails_each_open_stream_once_as_unavailable():
     pair = Pair()
     done, half, open_ = pair.open(end=True), pair.open(end=True), pair.open(b"x")
     pair.pump()
@@ -332,8 +324,7 @@ def test_request_trailers_end_a_request():
     assert [type(event).__name__ for event in events[1:]] == ["HeadersReceived", "MessagesReceived", "StreamEnded"]
 
 
-def test_a_body_without_trailers_is_reported_as_it_is():
-    """A gRPC response that ends without a status becomes headers and an end; the status is the caller's matter."""
+def test_response_without_trailers_emits_headers_and_stream_ended():
     client = Connection(client=True)
     stream_id = client.open_stream(REQUEST)
     headers = [(":status", "502"), ("content-type", "application/grpc")]
@@ -342,7 +333,7 @@ def test_a_body_without_trailers_is_reported_as_it_is():
 
 
 @pytest.mark.parametrize("code", [raw.NO_ERROR, raw.CANCEL, raw.INTERNAL_ERROR, raw.ENHANCE_YOUR_CALM])
-def test_a_reset_after_the_whole_response(code):
+def test_reset_after_a_complete_response_is_reported_unless_no_error(code):
     """NO_ERROR says that the rest of the request is not needed (RFC 9113 §8.1); any other code is told of."""
     client = started_client()
     stream_id = client.open_stream(REQUEST)

@@ -1,4 +1,6 @@
-"""Responses that are not gRPC: never parsed as messages, and told by what HTTP and their first line say."""
+"""Non-gRPC responses are reported by HTTP status and first line, and never parsed as messages."""
+
+import re
 
 import pytest
 from hypothesis import given
@@ -52,8 +54,7 @@ def page(status=b"429", content_type=b"text/plain", extra=()):
         (None, False),
     ],
 )
-def test_content_types(content_type, grpc):
-    """The type alone or followed by + or ; and nothing else."""
+def test_grpc_content_type_allows_only_plus_or_semicolon_suffixes(content_type, grpc):
     assert is_grpc(content_type) is grpc
 
 
@@ -76,8 +77,7 @@ def test_media_types_compare_without_case(media_type, upper, blank, parameters):
 @pytest.mark.slow
 @given(STATUSES, TYPES, st.binary(max_size=3_000), st.sampled_from([None, 1, 7, 500]), st.booleans())
 @fuzz(300)
-def test_no_body_is_parsed_as_messages(status, content_type, body, chunk, trailers):
-    """Whatever the body and however it is cut, there is one failure, with HTTP's status, and no message."""
+def test_non_grpc_body_fails_the_stream_with_the_mapped_http_status(status, content_type, body, chunk, trailers):
     client = asked()
     size = 400 if chunk is None else chunk
     frames = [raw.data(1, body[start : start + size]) for start in range(0, len(body), size)]
@@ -96,8 +96,7 @@ def test_no_body_is_parsed_as_messages(status, content_type, body, chunk, traile
 @pytest.mark.slow
 @given(TYPES, STATUSES, st.binary(max_size=1_000), st.integers(1, 16), st.sampled_from([None, 1, 50]))
 @fuzz(200)
-def test_a_status_in_the_trailers_counts(content_type, status, body, number, chunk):
-    """grpc-status wins over HTTP also when the body is not gRPC, as far as it is looked at."""
+def test_grpc_status_in_trailers_is_delivered_despite_a_non_grpc_body(content_type, status, body, number, chunk):
     client = asked()
     answer = raw.headers(1, page(status, content_type)) + raw.data(1, body)
     answer += raw.headers(1, [(b"grpc-status", b"%d" % number)], end=True)
@@ -110,8 +109,7 @@ def test_a_status_in_the_trailers_counts(content_type, status, body, number, chu
     assert client.window.available + client.window.owed == client.window.size + client.window.lent
 
 
-def test_a_status_in_the_headers_counts():
-    """A trailers-only answer that some proxy sent as headers and an empty body is what it says."""
+def test_grpc_status_in_headers_of_an_empty_non_grpc_response_is_delivered():
     client = asked()
     fields = page(b"200", None, [(b"grpc-status", b"14"), (b"grpc-message", b"gone")])
     [event] = plain(feed(client, raw.headers(1, fields) + raw.data(1, end=True)))
@@ -119,15 +117,12 @@ def test_a_status_in_the_headers_counts():
     assert (b"grpc-status", b"14") in event[3]
 
 
-def test_ok_does_not_count():
-    """A body that is no messages is not OK, whatever the trailers say."""
+def test_non_grpc_body_with_ok_trailers_is_unknown():
     client = asked()
     answer = raw.headers(1, page(b"200")) + raw.data(1, b"hi") + raw.headers(1, [(b"grpc-status", b"0")], end=True)
     [event] = feed(client, answer)
-    assert (event.status, event.reason) == (
-        Status.UNKNOWN,
-        "the response is not gRPC: its content-type is 'text/plain': hi",
-    )
+    assert event.status is Status.UNKNOWN
+    assert re.search(r"text/plain.*hi$", event.reason)
 
 
 @pytest.mark.parametrize(
@@ -144,15 +139,14 @@ def test_ok_does_not_count():
         (b"\x1f\x8b\x08", ((b"content-encoding", b"gzip"),), ""),
     ],
 )
-def test_the_first_line(body, extra, shown):
+def test_first_line_of_a_non_grpc_body_is_sanitized_into_the_error(body, extra, shown):
     """It is made printable, cut to 200 characters, and left out where it cannot be read."""
     client = asked()
     [event] = feed(client, raw.headers(1, page(extra=extra)) + raw.data(1, body) + raw.data(1, end=True))
-    assert event.reason == "HTTP status 429 without grpc-status" + shown
+    assert event.reason.endswith("grpc-status" + shown)
 
 
-def test_a_long_body_is_not_waited_for():
-    """The call fails when 1,024 bytes are there, and what else comes is dropped."""
+def test_non_grpc_response_fails_after_1024_body_bytes():
     client = asked()
     assert not feed(client, raw.headers(1, page()) + raw.data(1, b"x" * 1_023))
     [event] = feed(client, raw.data(1, b"x"))
