@@ -39,8 +39,7 @@ from orbit_net.net import TcpAddress, TlsConfig, UnixAddress, parse_address, par
         ("node1:0", TcpAddress("node1", 0)),
     ],
 )
-def test_every_form_is_understood(target, address):
-    """Each documented form gives the address that it names, for clients and for servers."""
+def test_every_documented_target_form_parses_to_its_address(target, address):
     assert parse_target(target) == address
     assert parse_address(target) == address
 
@@ -86,8 +85,7 @@ def test_every_form_is_understood(target, address):
         "http://user@node1:80",
     ],
 )
-def test_anything_unclear_is_refused_by_name(target):
-    """A bad target raises ConfigurationError whose text quotes it."""
+def test_malformed_target_is_rejected_and_quoted(target):
     with pytest.raises(ConfigurationError) as raised:
         parse_target(target)
     assert repr(without_credentials(target)) in str(raised.value)
@@ -102,16 +100,14 @@ def test_anything_unclear_is_refused_by_name(target):
         (UnixAddress("/run/node.sock"), "localhost"),
     ],
 )
-def test_authority(address, authority):
-    """IPv6 hosts stand in brackets and without their zone; a socket file has no host."""
+def test_authority_brackets_ipv6_hosts_and_drops_the_zone(address, authority):
     assert address.authority == authority
 
 
 @pytest.mark.parametrize(
     "address", [TcpAddress("node1", 80), TcpAddress("::1", 80), UnixAddress("/a/b.sock"), UnixAddress("\0abstract")]
 )
-def test_text_is_a_target_again(address):
-    """The text of an address can be given to a channel."""
+def test_str_of_an_address_parses_back_to_the_address(address):
     assert parse_target(str(address)) == address
 
 
@@ -134,7 +130,7 @@ SCHEMES = [
     st.one_of(st.sampled_from(["node1:80", "/run/a.sock", "10.0.0.1:80", "[::1]:80", "a/B.sock"]), st.text()),
     st.integers(min_value=0),
 )
-def test_the_case_of_a_scheme_means_nothing(scheme, rest, mask):
+def test_target_scheme_is_case_insensitive(scheme, rest, mask):
     """It is read without case (RFC 3986 §3.1), and what comes after it as it stands."""
     mixed = "".join(char.upper() if mask >> index & 1 else char for index, char in enumerate(scheme))
     assert outcome(mixed + rest) == outcome(scheme + rest)
@@ -149,8 +145,7 @@ def outcome(target):
 
 
 @given(st.one_of(st.text(), st.builds("{}{}".format, st.sampled_from(["", *SCHEMES]), st.text())))
-def test_every_text_is_an_address_or_refused(target):
-    """What is refused is quoted; the text of an address is a target of the same address."""
+def test_any_target_string_round_trips_or_is_rejected_and_quoted(target):
     address = outcome(target)
     if address is None:
         with pytest.raises(ConfigurationError) as caught:
@@ -162,8 +157,7 @@ def test_every_text_is_an_address_or_refused(target):
 
 @pytest.mark.slow
 @given(st.one_of(st.binary(), st.none(), st.integers(), st.tuples(st.text(), st.integers()), st.lists(st.text())))
-def test_what_is_no_text_is_no_target(target):
-    """It is quoted, for channels, servers and pools; a pair is shown how to write it."""
+def test_non_str_target_is_rejected_with_a_hint_for_tuples(target):
     for take in (parse_target, parse_address, Channel, lambda target: tls_for(target, None)):
         with pytest.raises(ConfigurationError, match="it must be a str") as caught:
             take(target)
@@ -173,8 +167,7 @@ def test_what_is_no_text_is_no_target(target):
 
 
 @pytest.mark.parametrize("scheme", ["http", "HTTP", "Http", "https", "HTTPS"])
-def test_the_scheme_decides_about_tls(scheme):
-    """In any case."""
+def test_https_scheme_enables_tls_and_http_forbids_it_in_any_case(scheme):
     tls = tls_for(f"{scheme}://node1:80", None)
     assert (tls is not None) == (scheme.lower() == "https")
     if tls is None:
@@ -211,7 +204,6 @@ def test_target_without_port_keeps_its_authority_and_its_proxy():
     assert choose_proxy(ENVIRONMENT, "api.test", {"https_proxy": "127.0.0.1:1"})[1] == TcpAddress("api.test", 443)
 
 
-def test_address_list_with_slashes_and_default_port():
-    """Each address of the list has its own port."""
+def test_address_list_applies_the_default_port_per_entry():
     endpoints = resolver_for("ipv4:///10.0.0.1,10.0.0.2:80").endpoints
     assert [one.name for one in endpoints] == ["10.0.0.1:443", "10.0.0.2:80"]

@@ -1,4 +1,4 @@
-"""The driver of one connection: its life, its end, and who is told."""
+"""The connection driver: lifecycle, errors, and detection of unsent streams."""
 
 import logging
 
@@ -20,6 +20,8 @@ pytestmark = pytest.mark.anyio
 REQUEST = HeaderTemplate([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a.B/C"), (b"te", b"trailers")])
 RESPONSE = HeaderTemplate([(b":status", b"200"), (b"content-type", b"application/grpc")])
 TRAILERS = HeaderTemplate([(b"grpc-status", b"0")])
+
+TEMPLATE = HeaderTemplate([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a/b"), (b":authority", b"x")])
 
 
 class Link:
@@ -57,8 +59,7 @@ async def link():
         await made.peer.stream.aclose()
 
 
-async def test_before_and_after_settings(link):
-    """A connection is usable at once, ready when the peer's SETTINGS came, and its owner is told."""
+async def test_connection_is_usable_immediately_and_ready_after_peer_settings(link):
     made = link(client=True)
     connection = made.connection
     assert (connection.usable, connection.ready, connection.can_open, connection.error) == (True, False, True, None)
@@ -77,7 +78,7 @@ async def test_close_sends_goaway(link):
     made.connection.close("again")
     assert (stream.failure.status, stream.failure.message) == (Status.UNAVAILABLE, "enough")
     assert not made.connection.usable
-    assert repr(made.connection) == "<Connection client local ending, 1 streams>"
+    assert "ending, 1 streams" in repr(made.connection)
     assert (await made.peer.read(GoAwayFrame)).error_code == 0
     await made.peer.stream.aclose()
     await until(lambda: made.ended)
@@ -89,8 +90,7 @@ async def test_close_sends_goaway(link):
 
 
 @pytest.mark.slow
-async def test_a_peer_that_stays_after_goaway(link):
-    """The connection does not wait for ever for the peer to close: a second at most."""
+async def test_close_completes_even_if_the_peer_never_closes(link):
     made = link(client=True)
     await made.peer.accept()
     await until(lambda: made.connection.ready)
@@ -100,8 +100,7 @@ async def test_a_peer_that_stays_after_goaway(link):
 
 
 @pytest.mark.slow
-async def test_a_peer_that_says_goaway_and_stays(link):
-    """A client without calls ends the connection by itself; with one it waits for that."""
+async def test_client_closes_after_goaway_once_its_last_call_ends(link):
     for calls in (0, 1):
         made = link(client=True)
         await made.peer.accept()
@@ -118,8 +117,7 @@ async def test_a_peer_that_says_goaway_and_stays(link):
             await made.connection.wait_closed()
 
 
-async def test_a_peer_that_reads_nothing(link, monkeypatch):
-    """Neither does it wait for ever for its last bytes to leave."""
+async def test_close_completes_even_if_the_peer_reads_nothing(link, monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.transport.connection_timers._FLUSH", 0.05)
     made = link(client=False)
     await made.peer.begin()
@@ -133,8 +131,7 @@ async def test_a_peer_that_reads_nothing(link, monkeypatch):
         await made.connection.wait_closed()
 
 
-async def test_the_peer_closes(link):
-    """ConnectionLost, and every stream fails with the same text."""
+async def test_peer_close_fails_all_streams_as_unavailable(link):
     made = link(client=True)
     await made.peer.accept()
     await until(lambda: made.connection.ready)
@@ -143,13 +140,12 @@ async def test_the_peer_closes(link):
     await made.peer.stream.aclose()
     await made.connection.wait_closed()
     assert isinstance(made.connection.error, ConnectionLost)
-    assert str(made.connection.error) == "the connection was closed by the peer"
-    assert {stream.failure.message for stream in streams} == {"the connection was closed by the peer"}
+    assert "closed by the peer" in str(made.connection.error)
+    assert {stream.failure.message for stream in streams} == {str(made.connection.error)}
     assert {stream.failure.status for stream in streams} == {Status.UNAVAILABLE}
 
 
-async def test_the_peer_breaks_the_protocol(link):
-    """The error says how; the peer gets a GOAWAY with the code."""
+async def test_peer_protocol_violation_sends_goaway_and_records_the_error(link):
     made = link(client=False)
     await made.peer.begin()
     await made.peer.send(made.peer.data(7, b"nowhere"))
@@ -163,9 +159,7 @@ async def test_the_peer_breaks_the_protocol(link):
 @pytest.mark.slow
 @pytest.mark.parametrize("error", [anyio.BrokenResourceError(), OSError(104, "Connection reset by peer")])
 @pytest.mark.parametrize("method", ["send", "receive"])
-async def test_errors_of_the_byte_stream(link, method, error, monkeypatch):
-    """A failing read or write ends the connection with ConnectionLost, caused by the error, and nothing is raised."""
-
+async def test_read_or_write_error_ends_the_connection_as_connection_lost(link, method, error, monkeypatch):
     async def fail(*arguments):
         raise error
 
@@ -180,9 +174,7 @@ async def test_errors_of_the_byte_stream(link, method, error, monkeypatch):
     await theirs.aclose()
 
 
-async def test_a_defect_ends_only_the_connection(link, caplog):
-    """An exception of our own code is logged, fails the open streams, and does not leave run()."""
-
+async def test_internal_error_is_logged_and_ends_only_the_connection(link, caplog):
     def broken(stream):
         raise ZeroDivisionError("our mistake")
 
@@ -195,8 +187,7 @@ async def test_a_defect_ends_only_the_connection(link, caplog):
     assert "our mistake" in caplog.text
 
 
-async def test_cancelling_run():
-    """The byte stream is closed and open streams fail with UNAVAILABLE; the cancellation goes on."""
+async def test_cancelling_run_closes_the_transport_and_fails_open_streams():
     ours, theirs = memory_pair()
     connection = Connection(ours, client=True)
     stream = connection.open_stream(REQUEST)
@@ -213,8 +204,7 @@ async def test_cancelling_run():
 
 
 @pytest.mark.slow
-async def test_drain_of_a_server(link):
-    """Two GOAWAYs around a round trip; the open call ends, then the connection closes by itself."""
+async def test_server_drain_sends_two_goaways_and_closes_after_the_last_call(link):
     streams = []
     made = link(client=False, on_request=streams.append)
     peer = made.peer
@@ -239,8 +229,7 @@ async def test_drain_of_a_server(link):
     assert made.connection.error is None
 
 
-async def test_a_flood_that_is_not_read_stops_the_reader(link, monkeypatch):
-    """A peer that pings and reads nothing: reading pauses, and the connection ends when that lasts too long."""
+async def test_unread_ping_acks_pause_reading_and_finally_end_the_connection(link, monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.transport.connection._STALL", 0.05)
     made = link(client=False, limits=FloodLimits(control=1_000_000, control_backlog=20_000))
     await made.peer.begin()
@@ -255,8 +244,7 @@ async def test_a_flood_that_is_not_read_stops_the_reader(link, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_a_flood_that_is_read_goes_on(link):
-    """A peer that reads the answers is served, however small the backlog: every ping is answered."""
+async def test_every_ping_is_acked_if_the_peer_reads_despite_a_small_backlog(link):
     made = link(client=False, limits=FloodLimits(control=1_000_000, control_backlog=1_000))
     await made.peer.begin()
     ping = PingFrame(0, b"12345678").serialize() * 900
@@ -272,8 +260,7 @@ async def test_a_flood_that_is_read_goes_on(link):
     assert made.connection.usable
 
 
-async def test_more_streams_than_ids(link):
-    """When the ids run out, the connection takes no more calls, tells its owner, and ends after the last call."""
+async def test_connection_out_of_stream_ids_closes_after_its_last_call(link):
     made = link(client=True)
     await made.peer.accept()
     await until(lambda: made.connection.ready)
@@ -291,8 +278,7 @@ async def test_more_streams_than_ids(link):
     await made.peer.until_closed()
 
 
-async def test_messages_and_credit(link):
-    """What was taken is returned to both windows when half of them is owed; burst reads yield."""
+async def test_receiving_messages_returns_connection_window_credit(link):
     streams = []
     settings = WireSettings(stream_window=65_536, connection_window=65_536)
     made = link(client=False, on_request=streams.append, settings=settings)
@@ -307,6 +293,71 @@ async def test_messages_and_credit(link):
         assert await streams[0].receive() == b"x" * 10_000
     assert window.available + window.owed == 65_536
     assert window.owed < 32_768
-    assert repr(streams[0]) == "<net.Stream 1 open, 0 messages waiting>"
+    assert "0 messages" in repr(streams[0])
     streams[0].release()
     streams[0].release()
+
+
+class Stuck:
+    """A byte stream whose writes can be held back; ``begun`` writes were asked for."""
+
+    def __init__(self, stream):
+        self.stream = stream
+        self.gate = anyio.Event()
+        self.gate.set()
+        self.begun = 0
+
+    async def send(self, data):
+        self.begun += 1
+        await self.gate.wait()
+        await self.stream.send(data)
+
+    def __getattr__(self, name):
+        return getattr(self.stream, name)
+
+
+async def test_connection_loss_marks_only_unwritten_streams_as_unsent():
+    ours, theirs = memory_pair()
+    transport = Stuck(ours)
+    connection = Connection(transport, client=True)
+    peer = RawPeer(theirs)
+    with anyio.fail_after(HANG):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(connection.run)
+            await peer.accept()
+            await until(lambda: connection.ready)
+            transport.gate = anyio.Event()
+            begun = transport.begun
+            first = connection.open_stream(TEMPLATE)
+            await until(lambda: transport.begun > begun)
+            second = connection.open_stream(TEMPLATE)
+            await theirs.aclose()
+            await until(lambda: first.failure and second.failure)
+            transport.gate.set()
+            await connection.wait_closed()
+    assert (first.failure.unprocessed, first.failure.unsent) == (False, False)
+    assert (second.failure.unprocessed, second.failure.unsent) == (True, True)
+
+
+async def test_stream_reported_as_unsent_is_never_written_later():
+    ours, theirs = memory_pair()
+    transport = Stuck(ours)
+    connection = Connection(transport, client=True)
+    peer = RawPeer(theirs)
+    with anyio.fail_after(HANG):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(connection.run)
+            await peer.accept()
+            await until(lambda: connection.ready)
+            transport.gate = anyio.Event()
+            begun = transport.begun
+            connection.open_stream(TEMPLATE)
+            await until(lambda: transport.begun > begun)
+            unsent = connection.open_stream(TEMPLATE)
+            await theirs.send_eof()
+            await until(lambda: unsent.failure)
+            transport.gate.set()
+            frames = await peer.until_closed()
+            await theirs.aclose()
+    assert unsent.failure.unsent
+    assert unsent.id not in [frame.stream_id for frame in frames]

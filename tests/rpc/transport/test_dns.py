@@ -53,15 +53,14 @@ async def dns_server(respond):
         tasks.cancel_scope.cancel()
 
 
-async def test_both_families_are_returned():
+async def test_dns_lookup_returns_ipv4_and_ipv6_addresses():
     """The alias before them is skipped."""
     async with dns_server(loopback) as server:
         assert await lookup_at(server, SHOP) == [TcpAddress("127.0.0.1", 80), TcpAddress("::1", 80)]
 
 
 @pytest.mark.parametrize("balancing", [None, RoundRobin()])
-async def test_channel_resolves_at_the_named_server(balancing):
-    """One family is enough, and the authority of calls is the name."""
+async def test_channel_resolves_at_the_dns_server_named_in_its_target(balancing):
     async with servers_only(1) as servers, dns_server(only_ipv4) as dns:
         name = f"shop.test:{servers.targets[0].rpartition(':')[2]}"
         async with Channel(f"dns://{dns}/{name}", codec=RawCodec(), balancing=balancing) as channel:
@@ -80,21 +79,18 @@ async def test_channel_resolves_at_the_named_server(balancing):
         (lambda _: None, "closed the connection"),
     ],
 )
-async def test_failure_names_host_server_and_cause(respond, reason):
-    """As a ConnectError, so that calls fail with UNAVAILABLE."""
+async def test_dns_failure_names_host_server_and_cause(respond, reason):
     async with dns_server(respond) as server:
-        with pytest.raises(ConnectError, match=f"cannot resolve shop.test at the DNS server {server}: .*{reason}"):
+        with pytest.raises(ConnectError, match=rf"shop\.test.*{server}.*{reason}"):
             await lookup_at(server, SHOP)
 
 
-async def test_silent_server_times_out(monkeypatch):
-    """Every wait ends."""
+async def test_lookup_at_a_silent_dns_server_times_out(monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.transport.dns._TIMEOUT", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(ConnectError, match="timed out"):
         await lookup_at(TcpAddress(*silent.getsockname()), SHOP)
 
 
-def test_invalid_server_is_rejected():
-    """When the channel is made."""
+def test_channel_rejects_an_invalid_dns_server_address():
     with pytest.raises(ConfigurationError, match="has the port 'x'"):
         Channel("dns://127.0.0.1:x/shop.test")

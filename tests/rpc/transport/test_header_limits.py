@@ -22,8 +22,7 @@ def pieces(frame):
     return frames
 
 
-async def test_a_request():
-    """The server answers it with the status, and the calls around it as ever."""
+async def test_oversized_request_headers_fail_only_their_call():
     async with raw_client() as (_, peer):
         for stream_id in (1, 3, 5):
             fields = request_headers() + (LONG if stream_id == 3 else [])
@@ -40,8 +39,7 @@ async def test_a_request():
 
 
 @pytest.mark.parametrize("where", ["headers", "trailers"])
-async def test_a_response(where):
-    """The client's call says so, and the next one runs on the same connection."""
+async def test_oversized_response_headers_or_trailers_fail_only_their_call(where):
     connections = []
 
     async def script(peer):

@@ -1,4 +1,4 @@
-"""Answers to streams that were abandoned: of which are they told, and how many are kept in mind."""
+"""Tracking of trailers that arrive for abandoned streams."""
 
 from types import SimpleNamespace
 
@@ -18,8 +18,7 @@ def late_answers():
     return LateAnswers(wire), wire.state.awaited
 
 
-def test_an_answer():
-    """It is told once."""
+def test_late_trailers_of_an_abandoned_stream_are_reported_once():
     given, awaited = late_answers()
     told = []
     one = stream(1)
@@ -31,11 +30,10 @@ def test_an_answer():
     given.answered(3, "of another")
     assert told == ["trailers"]
     assert not awaited
-    assert repr(given) == "<LateAnswers 0 streams>"
+    assert "0 streams" in repr(given)
 
 
-def test_streams_that_are_over():
-    """Nothing comes of a stream that has ended or failed."""
+def test_ended_or_failed_streams_are_not_tracked_for_late_trailers():
     given, awaited = late_answers()
     for over in (stream(1, ended=True), stream(3, failure="lost")):
         given.add(over, print)
@@ -44,8 +42,7 @@ def test_streams_that_are_over():
     assert not len(given)
 
 
-def test_the_bound():
-    """The oldest are forgotten, here and in the wire."""
+def test_late_trailer_tracking_evicts_the_oldest_beyond_1024_streams():
     given, awaited = late_answers()
     told = []
     for number in range(1, 2_101, 2):

@@ -1,4 +1,4 @@
-"""Which proxy a target goes through: choice, environment, exceptions, and what is said of a bad one."""
+"""Proxy selection from settings and the environment, ``no_proxy`` matching, and URL validation."""
 
 import base64
 import ipaddress
@@ -26,29 +26,25 @@ def chosen(target, environ=None, *, proxy=ENVIRONMENT):
 HTTPS = {"https_proxy": "http://proxy:3128"}
 
 
-def test_the_choice():
-    """A URL is for every target, None for none, whatever the environment says."""
+def test_explicit_proxy_setting_overrides_the_environment():
     for target in ("host:1", "localhost:1", "127.0.0.1:1", "ipv4:10.0.0.1:1", "[::1]:1"):
         assert chosen(target, {"no_proxy": "*"}, proxy="http://chosen:1") == "http://chosen:1"
         assert chosen(target, HTTPS, proxy=None) is None
 
 
 @pytest.mark.parametrize("target", ["static:a:1,b:2", "ipv4:10.0.0.1:1,10.0.0.2:1", "nodes:///cluster", "unix:1"])
-def test_targets_of_other_kinds(target):
-    """Lists of addresses, and schemes of a user's own, are nothing for the environment's proxies."""
+def test_environment_proxy_ignores_address_lists_and_custom_schemes(target):
     assert choose_proxy(ENVIRONMENT, target, HTTPS) is None
 
 
 @pytest.mark.parametrize("target", ["unix:/x", "unix-abstract:x"])
-def test_sockets_of_this_machine(target):
-    """The environment does not matter to them, and a choice is a mistake."""
+def test_unix_target_ignores_environment_proxy_and_rejects_an_explicit_one(target):
     assert chosen(target, HTTPS) is None
     with pytest.raises(ConfigurationError, match="Unix socket"):
         chosen(target, proxy="http://proxy:1")
 
 
-def test_the_variables():
-    """The first of grpc_proxy, https_proxy and HTTPS_PROXY that is set and not empty counts; http_proxy does not."""
+def test_grpc_proxy_variable_overrides_https_proxy_and_http_proxy_is_ignored():
     environ = {"HTTPS_PROXY": "http://c:3"}
     assert chosen("host:1", environ) == "http://c:3"
     environ["https_proxy"] = "b:2"
@@ -80,13 +76,11 @@ def test_the_variables():
         ("passthrough:///host:1", True),
     ],
 )
-def test_which_targets_the_environment_is_for(target, expected):
-    """Those that name a host, and not this one."""
+def test_environment_proxy_applies_only_to_non_loopback_hosts(target, expected):
     assert chosen(target, HTTPS) == ("http://proxy:3128" if expected else None)
 
 
-def test_the_exceptions():
-    """no_grpc_proxy, no_proxy and NO_PROXY in that order."""
+def test_no_grpc_proxy_variable_overrides_no_proxy():
     assert chosen("a:1", HTTPS | {"no_proxy": "a"}) is None
     assert chosen("a:1", HTTPS | {"NO_PROXY": "a"}) is None
     assert chosen("a:1", HTTPS | {"no_grpc_proxy": "b", "no_proxy": "a"}) == "http://proxy:3128"
@@ -95,8 +89,7 @@ def test_the_exceptions():
     assert chosen("a:1", {"https_proxy": "socks5://x", "no_proxy": "a"}) is None
 
 
-def test_ours_is_not_asked():
-    """A host that cannot stand in a request to a proxy is refused before any I/O."""
+def test_target_unsafe_for_a_connect_request_is_rejected():
     for host in ("a\r\nx", "hö", "a\tb"):
         with pytest.raises(ConfigurationError, match=r"printable ASCII|is not one of"):
             choose_proxy("http://p:1", f"{host}:1", {})
@@ -148,8 +141,7 @@ def test_ours_is_not_asked():
         ("/", "10.0.0.1:1", False),
     ],
 )
-def test_no_proxy(exceptions, host, expected):
-    """Hosts, domains, suffixes, addresses, networks and ports."""
+def test_no_proxy_matches_hosts_domains_networks_and_ports(exceptions, host, expected):
     assert bypasses(exceptions, parse_target(host)) is expected
 
 
@@ -158,8 +150,7 @@ NAMES = st.from_regex(r"[a-z][a-z0-9-]{0,5}(\.[a-z][a-z0-9-]{0,5}){0,3}", fullma
 
 @pytest.mark.slow
 @given(st.text(max_size=30), NAMES, st.integers(0, 65_535))
-def test_any_exceptions(exceptions, host, port):
-    """Whatever the variable holds, the answer is yes or no, and more entries never make fewer exceptions."""
+def test_adding_no_proxy_entries_never_removes_a_bypass(exceptions, host, port):
     address = TcpAddress(host, port)
     before = bypasses(exceptions, address)
     assert before in (True, False)
@@ -170,8 +161,7 @@ def test_any_exceptions(exceptions, host, port):
 
 @pytest.mark.slow
 @given(NAMES, NAMES)
-def test_domains_by_their_labels(domain, host):
-    """A domain matches itself and what ends in a dot and it, as the labels say."""
+def test_no_proxy_domains_match_on_label_boundaries(domain, host):
     labels, wanted = host.split("."), domain.split(".")
     below = len(labels) > len(wanted) and labels[-len(wanted) :] == wanted
     assert bypasses(domain, TcpAddress(host, 1)) == (below or host == domain)
@@ -180,8 +170,7 @@ def test_domains_by_their_labels(domain, host):
 
 @pytest.mark.slow
 @given(st.ip_addresses(v=4), st.integers(0, 32), st.ip_addresses(v=4))
-def test_networks(base, length, ip):
-    """A network matches the addresses in it."""
+def test_no_proxy_cidr_matches_exactly_its_addresses(base, length, ip):
     network = ipaddress.ip_network(f"{base}/{length}", strict=False)
     assert bypasses(f"{base}/{length}", TcpAddress(str(ip), 1)) == (ip in network)
 
@@ -189,8 +178,7 @@ def test_networks(base, length, ip):
 # --- URLs ----------------------------------------------------------------------------------------
 
 
-def test_credentials():
-    """They are decoded, become Basic, and are in no text."""
+def test_proxy_credentials_become_basic_auth_and_are_hidden_in_repr():
     proxy = parse_proxy("http://user%40x:p%3Ass%2Fwort@proxy:1", "proxy")
     assert proxy.address == TcpAddress("proxy", 1)
     assert base64.b64decode(proxy.authorization.removeprefix("Basic ")) == b"user@x:p:ss/wort"
@@ -217,8 +205,7 @@ def test_credentials():
         ("u:secret@proxy:port", r"is '\*\*\*@proxy:port'"),
     ],
 )
-def test_a_wrong_url(url, text):
-    """The error names the variable, the URL without credentials, and what is allowed."""
+def test_invalid_proxy_url_is_rejected_without_its_credentials(url, text):
     with pytest.raises(ConfigurationError, match=f"https_proxy.*{text}") as raised:
         parse_proxy(url, "https_proxy")
     assert "sec" not in str(raised.value)
@@ -228,8 +215,7 @@ def test_a_wrong_url(url, text):
 
 @pytest.mark.slow
 @given(st.text(max_size=20), st.from_regex(r"[a-zA-Z0-9]{8,12}", fullmatch=True), st.text(max_size=20))
-def test_no_secret_survives(before, secret, after):
-    """What stands before the last @ is not shown."""
+def test_url_redaction_hides_everything_before_the_last_at_sign(before, secret, after):
     shown = without_credentials(f"http://{before}{secret}@{after}")
     assert secret not in shown or secret in after
     assert without_credentials("http://proxy:1") == "http://proxy:1"

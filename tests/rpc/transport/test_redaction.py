@@ -8,8 +8,7 @@ from orbit_net._rpc.transport.redaction import quiet_hpack
 
 
 @pytest.mark.parametrize(("before", "after"), [(logging.NOTSET, logging.INFO), (logging.DEBUG, logging.DEBUG)])
-def test_the_level_of_hpack(monkeypatch, before, after):
-    """It is INFO, whatever the root logger's, but a level that the user gave stays."""
+def test_hpack_logger_is_raised_to_info_unless_the_user_set_a_level(monkeypatch, before, after):
     log = logging.getLogger("hpack")
     monkeypatch.setattr(log, "level", before)
     quiet_hpack()

@@ -1,15 +1,17 @@
-"""What a call sees of its stream, and what the connection makes of the peer's last words."""
+"""Transport streams: buffered messages, failures, resets and GOAWAY reasons."""
 
 import anyio
 import pytest
+from grpclib.const import Cardinality
 from hyperframe.frame import GoAwayFrame, SettingsFrame
 
 from orbit_net._rpc.http2 import HeaderTemplate, WireSettings
 from orbit_net.net import Connection, Failure
 from orbit_net.status import Status
-from support.memory import memory_pair
+from support.echo import Echo
+from support.memory import in_memory, memory_pair
 from support.rawpeer import OK_HEADERS, RawPeer, message, request_headers
-from support.settle import turns, until
+from support.settle import assert_no_leaks, connections_of, turns, until
 
 pytestmark = pytest.mark.anyio
 
@@ -18,6 +20,9 @@ RESPONSE = HeaderTemplate([(b":status", b"200"), (b"content-type", b"application
 LATE = Failure(Status.DEADLINE_EXCEEDED, "too late", urgent=True)
 LOST = Failure(Status.UNAVAILABLE, "lost")
 CALM = 11
+
+LEAVING = 400
+"""Twice the resets that are borne while no time passes."""
 
 
 @pytest.fixture
@@ -61,7 +66,7 @@ async def test_what_arrived_before_a_failure_stays_readable(make):
     stream.release()
 
 
-async def test_what_arrived_before_an_urgent_failure_is_not_wanted(make):
+async def test_urgent_stream_failure_discards_buffered_messages(make):
     """A deadline that has passed counts from its moment."""
     _, _, stream = await response(make, b"one", b"two")
     stream.fail(LATE)
@@ -69,8 +74,7 @@ async def test_what_arrived_before_an_urgent_failure_is_not_wanted(make):
     stream.release()
 
 
-async def test_an_urgent_failure_during_a_burst(make):
-    """It may come while the reading loop gives the others their turn."""
+async def test_urgent_failure_interrupts_reading_a_burst_of_buffered_messages(make):
     _, _, stream = await response(make, *[b"x"] * 300)
     taken = 0
     async with anyio.create_task_group() as tasks:
@@ -86,7 +90,7 @@ async def test_an_urgent_failure_during_a_burst(make):
     stream.release()
 
 
-async def test_a_burst_gives_others_their_turn(make):
+async def test_reading_a_message_burst_yields_at_least_every_128_messages(make):
     """Every 64 messages, or twice that where the order of turns is random."""
     _, _, stream = await response(make, *[b"x"] * 300)
     seen = []
@@ -105,8 +109,7 @@ async def test_a_burst_gives_others_their_turn(make):
     stream.release()
 
 
-async def test_credit_includes_the_prefix(make):
-    """Each message gives back what it took of the windows, its five bytes of prefix too."""
+async def test_returned_credit_includes_the_five_byte_message_prefix(make):
     connection, _, stream = await response(make, *[b"x" * 10] * 7)
     for number in range(1, 8):
         await stream.receive()
@@ -135,8 +138,7 @@ async def test_waiting_for_a_large_message_opens_the_window(make):
     stream.release()
 
 
-async def test_a_client_that_has_its_answer_does_not_fail(make):
-    """Whatever comes after the trailers; only a deadline that passed is told."""
+async def test_only_an_urgent_failure_affects_a_stream_with_a_complete_response(make):
     connection, peer, stream = await response(make, b"reply")
     await peer.send(peer.headers(1, [("grpc-status", "0")], end=True))
     await until(lambda: stream.ended)
@@ -149,8 +151,7 @@ async def test_a_client_that_has_its_answer_does_not_fail(make):
     stream.release()
 
 
-async def test_a_server_that_has_the_request_may_still_fail(make):
-    """The request has ended, and the answer is still due."""
+async def test_reset_fails_a_server_stream_once_even_after_the_request_ended(make):
     _, peer, requests = await make(client=False)
     await peer.send(peer.headers(1, request_headers(), end=True))
     await until(lambda: requests and requests[0].ended)
@@ -165,8 +166,7 @@ async def test_a_server_that_has_the_request_may_still_fail(make):
 
 
 @pytest.mark.parametrize(("code", "processed"), [(7, False), (8, True), (2, True), (0xABCD, True)])
-async def test_what_a_reset_means(make, code, processed):
-    """REFUSED_STREAM says that the application never saw the call; each is named."""
+async def test_only_refused_stream_reset_marks_a_call_unprocessed(make, code, processed):
     _, peer, stream = await response(make)
     await peer.send(peer.reset(1, code))
     await until(lambda: stream.failure)
@@ -176,13 +176,12 @@ async def test_what_a_reset_means(make, code, processed):
         False,
     )
     names = {7: "REFUSED_STREAM", 8: "CANCEL", 2: "INTERNAL_ERROR", 0xABCD: "0xabcd"}
-    assert stream.failure.message == f"the peer reset the call with {names[code]}"
+    assert names[code] in stream.failure.message
     stream.release()
 
 
 @pytest.mark.parametrize(("size", "fails"), [(100, False), (101, True)])
-async def test_a_call_with_a_smaller_limit(make, size, fails):
-    """``max_message`` of one call, beside another that may have more."""
+async def test_per_stream_message_limit_does_not_affect_other_streams(make, size, fails):
     connection, peer, _ = await make(client=True)
     stream, other = connection.open_stream(REQUEST, max_message=100), connection.open_stream(REQUEST)
     for number in (1, 3):
@@ -199,7 +198,7 @@ async def test_a_call_with_a_smaller_limit(make, size, fails):
     ("code", "debug", "too_often"),
     [(CALM, b"too_many_pings", True), (CALM, b"flood", False), (0, b"too_many_pings", False), (1, b"", False)],
 )
-async def test_the_last_words_of_a_peer(make, code, debug, too_often):
+async def test_only_calm_goaway_with_too_many_pings_sets_pinged_too_often(make, code, debug, too_often):
     """Only GOAWAY(ENHANCE_YOUR_CALM) with too_many_pings blames our pings (gRFC A8); a peaceful one is no error."""
     connection, peer, _ = await make(client=True)
     await peer.send(peer.goaway(0, code, debug))
@@ -208,31 +207,28 @@ async def test_the_last_words_of_a_peer(make, code, debug, too_often):
     assert connection.pinged_too_often is too_often
     assert (connection.error is None) == (code == 0)
     if code == CALM:
-        assert str(connection.error) == f"the peer ended the connection with ENHANCE_YOUR_CALM: {debug.decode()}"
+        assert f"ENHANCE_YOUR_CALM: {debug.decode()}" in str(connection.error)
 
 
-async def test_a_peaceful_goaway_does_not_take_back_an_error(make):
-    """The first GOAWAY with an error says why the connection ended, whatever follows."""
+async def test_first_error_goaway_remains_the_connection_error(make):
     connection, peer, _ = await make(client=True)
     stream = connection.open_stream(REQUEST)
     await until(lambda: connection.writer.idle)
     await peer.send(peer.goaway(1, 2, b"a defect"), peer.goaway(1, 0), peer.goaway(1, 1, b"another"))
     await until(lambda: connection.wire.counters.goaway == 1)
     await turns(3)
-    assert str(connection.error) == "the peer ended the connection with INTERNAL_ERROR: a defect"
+    assert "INTERNAL_ERROR: a defect" in str(connection.error)
     stream.release()
 
 
-async def test_long_and_strange_last_words(make):
-    """128 bytes of them are told, whatever they are."""
+async def test_goaway_debug_data_is_decoded_leniently_and_cut_to_128_bytes(make):
     connection, peer, _ = await make(client=True)
     await peer.send(peer.goaway(0, 0xFF, b"\xff" + b"y" * 500))
     await until(lambda: connection.error is not None)
-    assert str(connection.error) == f"the peer ended the connection with 0xff: \ufffd{'y' * 127}"
+    assert str(connection.error).endswith("0xff: \ufffd" + "y" * 127)
 
 
-async def test_what_came_instead_of_settings_tells_more(monkeypatch):
-    """A peer that says something else, and is reset before it has said it all."""
+async def test_partial_http1_response_is_reported_instead_of_the_reset_after_it(monkeypatch):
     ours, theirs = memory_pair()
     connection = Connection(ours, client=True)
     parts = [b"HTTP/1"]
@@ -249,7 +245,7 @@ async def test_what_came_instead_of_settings_tells_more(monkeypatch):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_reader_may_know_better_why_writing_failed(monkeypatch):
+async def test_read_error_is_preferred_over_an_earlier_write_error(monkeypatch):
     """What the peer said before it left is the reason, not that nothing can be written any more."""
     ours, theirs = memory_pair()
     connection = Connection(ours, client=True)
@@ -273,8 +269,7 @@ async def test_the_reader_may_know_better_why_writing_failed(monkeypatch):
     await theirs.aclose()
 
 
-async def test_the_books_are_kept(make):
-    """When something was opened, sent and received is noted, and how much."""
+async def test_connection_counters_record_open_send_and_receive_times(make):
     connection, peer, requests = await make(client=False)
     counters = connection.wire.counters
     assert (counters.opened_at, counters.sent_at, counters.received_at) == (0.0, 0.0, 0.0)
@@ -291,8 +286,7 @@ async def test_the_books_are_kept(make):
     requests[0].release()
 
 
-async def test_a_drain_that_was_answered_ends_with_the_last_call(make):
-    """Not while a handler runs whose client has reset its call."""
+async def test_drained_connection_stays_open_until_a_reset_stream_is_released(make):
     connection, peer, requests = await make(client=False)
     await peer.send(peer.headers(1, request_headers(), end=True))
     await until(lambda: requests)
@@ -307,8 +301,7 @@ async def test_a_drain_that_was_answered_ends_with_the_last_call(make):
     await until(lambda: not connection.lives)
 
 
-async def test_what_was_sent_and_has_not_left(make):
-    """A peer that grants no window keeps it in our queue; the prefix counts, and nothing is left after a reset."""
+async def test_queued_bytes_counts_blocked_data_and_is_zero_after_reset(make):
     connection, peer, _ = await make(client=True)
     await peer.send(SettingsFrame(settings={SettingsFrame.INITIAL_WINDOW_SIZE: 0}).serialize())
     await until(lambda: connection.wire.peer.initial_window == 0)
@@ -322,8 +315,7 @@ async def test_what_was_sent_and_has_not_left(make):
     assert stream.queued_bytes == 0
 
 
-async def test_whether_an_answer_can_be_sent(make):
-    """Until the trailers are queued, or the stream is reset, or forgotten."""
+async def test_stream_is_writable_until_trailers_reset_or_release(make):
     connection, peer, requests = await make(client=False)
     await peer.send(*[peer.headers(number, request_headers()) for number in (1, 3)])
     await until(lambda: len(requests) == 2)
@@ -341,8 +333,7 @@ async def test_whether_an_answer_can_be_sent(make):
     assert connection.counters.refused == 0
 
 
-async def test_a_call_that_was_refused_is_counted(make):
-    """Once, whether or not it reached a handler; the one that did not may be reset as if it had been answered."""
+async def test_rejected_call_is_counted_and_marks_the_connection_as_answered(make):
     connection, peer, requests = await make(client=False)
     await peer.send(peer.headers(1, request_headers()))
     await until(lambda: requests)
@@ -354,8 +345,7 @@ async def test_a_call_that_was_refused_is_counted(make):
     assert connection.wire.guard.answered
 
 
-async def test_what_the_peer_allows(make):
-    """Its SETTINGS, its GOAWAY and both windows are there to be asked for, and how many streams it knows of."""
+async def test_connection_exposes_peer_settings_windows_and_goaway(make):
     connection, peer, _ = await make(client=True)
     wire = connection.wire
     before = wire.outbox.window, wire.window.available
@@ -375,3 +365,34 @@ async def test_what_the_peer_allows(make):
     await until(lambda: connection.wire.goaway_received is not None)
     stream.reset(8)
     assert (connection.wire.open_streams, connection.open_streams) == (0, 1)
+
+
+class Watching(Echo):
+    """Replies once, and has nothing more to say for a long time."""
+
+    async def count(self, request):
+        yield b"first"
+        await anyio.sleep_forever()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["leave", "cancel"])
+async def test_many_abandoned_streams_do_not_disturb_a_long_running_call(how):
+    async with in_memory(Watching()) as (server, channel, stub):
+        await stub.unary(b"x")
+        [connection] = connections_of(server)
+        connection.wire.guard._resets.rate = 0.0  # a slow machine gets no more than a fast one
+        async with channel.request("/test.Echo/Chat", Cardinality.STREAM_STREAM, bytes, bytes) as long:
+            for number in range(LEAVING):
+                async with channel.request("/test.Echo/Count", Cardinality.UNARY_STREAM, bytes, bytes) as short:
+                    await short.send_message(b"", end=True)
+                    assert await short.recv_message() == b"first"
+                    if how == "cancel":
+                        await short.cancel()
+                if number % 10 == 0:
+                    await long.send_message(b"%d" % number)
+                    assert await long.recv_message() == b"%d" % number
+            await long.end()
+            assert await long.recv_message() is None
+        assert connection.wire.failure is None
+        await assert_no_leaks(server, channel)

@@ -1,4 +1,4 @@
-"""Deadlines by one task."""
+"""The timer heap that serves all deadlines from one task."""
 
 from random import Random
 
@@ -44,8 +44,7 @@ async def jumping(timers):
         yield timers
 
 
-async def test_they_tell_the_time_of_the_event_loop():
-    """Before their task runs, while it does, when the clock jumps, and afterwards."""
+async def test_timers_now_follows_the_event_loop_clock():
     timers = Timers()
     for running in (False, True, False):
         async with anyio.create_task_group() as tasks:
@@ -60,8 +59,7 @@ async def test_they_tell_the_time_of_the_event_loop():
             tasks.cancel_scope.cancel()
 
 
-async def test_order_is_that_of_time_then_of_adding(timers):
-    """Due timers fire in the order of their times, and equal ones in the order of adding."""
+async def test_timers_fire_by_time_then_by_insertion_order(timers):
     fired = []
     now = anyio.current_time()
     for name, when in [("late", now + 0.02), ("first", now - 1), ("second", now - 1), ("earliest", now - 2)]:
@@ -94,8 +92,7 @@ async def test_a_cancelled_timer_does_not_fire(timers):
     assert len(timers) == 0
 
 
-async def test_expiring_may_add_and_cancel(timers):
-    """A target that adds and cancels timers while it expires does not disturb the others."""
+async def test_timer_callback_may_add_and_cancel_other_timers(timers):
     fired = []
     now = anyio.current_time()
     others = [timers.add(now + 3600, Target(fired)) for _ in range(300)]
@@ -112,8 +109,7 @@ async def test_expiring_may_add_and_cancel(timers):
     assert len(timers) == 0
 
 
-async def test_memory_follows_the_live_timers(timers):
-    """Ten thousand timers that were cancelled leave no ten thousand entries."""
+async def test_cancelled_timers_do_not_accumulate_in_the_heap(timers):
     random = Random(7)
     now = anyio.current_time()
     live = [timers.add(now + 1000 + random.random(), Target([])) for _ in range(100)]
@@ -161,8 +157,7 @@ async def test_any_timers_fire_at_their_times_and_in_order(jumping):
     assert len(jumping) == 0
 
 
-async def test_the_order_survives_the_rebuilding_of_the_heap(jumping):
-    """After hundreds of cancellations, from anywhere in the heap, the rest fires in order, each at its time."""
+async def test_timers_fire_in_order_after_the_heap_is_compacted(jumping):
     random = Random(5)
     fired = []
     now = anyio.current_time()

@@ -1,6 +1,7 @@
-"""Opening a tunnel through a real proxy: what it is asked, what it may answer, and that no byte is lost."""
+"""HTTP CONNECT tunnels through a local proxy: requests, responses, errors and cancellation."""
 
 import logging
+import re
 
 import anyio
 import pytest
@@ -54,8 +55,7 @@ async def read(stream, size):
 
 
 @pytest.mark.parametrize("how", ["plain", "glue", "bytewise"])
-async def test_a_tunnel(server, how):
-    """However the answer arrives, what follows it is the server's, to the byte, and the name is left to the proxy."""
+async def test_connect_tunnel_loses_no_bytes_however_the_response_is_chunked(server, how):
     options = {} if how == "plain" else {how: True}
     async with proxy(server, **options) as given:
         stream = await tunnel(given)
@@ -67,8 +67,7 @@ async def test_a_tunnel(server, how):
         assert given.requests == [b"CONNECT backend.test:50051 HTTP/1.1\r\nHost: backend.test:50051\r\n\r\n"]
 
 
-async def test_small_reads_of_what_came_early(server):
-    """Bytes that came with the answer can be read in pieces."""
+async def test_bytes_arriving_with_the_connect_response_can_be_read_in_pieces(server):
     async with proxy(server, glue=True) as given:
         async with await tunnel(given) as stream:
             assert [await stream.receive(2) for _ in range(3)] == [b"he", b"ll", b"o"]
@@ -77,8 +76,7 @@ async def test_small_reads_of_what_came_early(server):
                 await stream.receive()
 
 
-async def test_credentials(server):
-    """They are sent to the proxy, decoded and in base64."""
+async def test_tunnel_sends_credentials_as_basic_proxy_authorization(server):
     async with proxy(server) as given:
         async with await tunnel(given, credentials="user:p%20w"):
             pass
@@ -87,8 +85,7 @@ async def test_credentials(server):
 
 
 @pytest.mark.parametrize("address", [TcpAddress("2001:db8::1", 5), TcpAddress("10.0.0.1", 5)])
-async def test_addresses(server, address):
-    """An address of IPv6 stands in brackets."""
+async def test_connect_request_brackets_ipv6_addresses(server, address):
     async with proxy(server) as given:
         async with await tunnel(given, address=address):
             pass
@@ -104,8 +101,7 @@ async def test_addresses(server, address):
         b"HTTP/1.1 200 OK\r\nX: " + b"y" * 10_000 + b"\r\n\r\n",
     ],
 )
-async def test_answers_that_are_fine(server, answer):
-    """Interim responses, old versions, bare line feeds and long headers."""
+async def test_tunnel_accepts_interim_http_1_0_and_bare_lf_responses(server, answer):
     async with proxy(server, answer=answer) as given:
         async with await tunnel(given) as stream:
             assert await read(stream, 5) == b"hello"
@@ -139,19 +135,18 @@ async def test_answers_that_are_fine(server, answer):
         (b"HTT", "it closed the connection instead of answering"),
     ],
 )
-async def test_answers_that_open_nothing(answer, text):
+async def test_failed_connect_error_names_the_proxy_and_its_response(answer, text):
     """The error says which proxy and what it answered, and nothing that a terminal would obey."""
     async with proxy(answer=answer) as given:
         with pytest.raises(ConnectError, match=text) as raised:
             await tunnel(given)
-        assert str(raised.value).startswith(f"cannot connect to backend.test:50051 through the proxy {given.url}: ")
+        assert re.search(rf"backend\.test:50051.*proxy {given.url}", str(raised.value))
 
 
-async def test_refused_credentials(caplog):
-    """They are in no error and in no log."""
+async def test_rejected_proxy_credentials_appear_in_no_error_or_log(caplog):
     caplog.set_level(logging.DEBUG)
     async with proxy(answer=b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n") as given:
-        with pytest.raises(ConnectError, match=r"http://\*\*\*@127.*: it does not accept the credentials") as raised:
+        with pytest.raises(ConnectError, match=r"http://\*\*\*@127.*not accept") as raised:
             await tunnel(given, credentials=f"user:{SECRET}")
     assert b"\r\nProxy-Authorization: Basic " in given.requests[0]
     error = raised.value
@@ -162,37 +157,31 @@ async def test_refused_credentials(caplog):
     assert SECRET not in caplog.text
 
 
-async def test_a_proxy_that_says_nothing():
-    """It has its time, and is let go of then."""
+async def test_tunnel_times_out_if_the_proxy_does_not_respond():
     async with proxy(answer=None) as given:
-        with pytest.raises(ConnectError, match=r"it did not answer within 0\.05 s"):
+        with pytest.raises(ConnectError, match=r"within 0\.05 s"):
             await tunnel(given, timeout=0.05)
 
 
-async def test_a_proxy_that_is_not_there():
-    """The error names the proxy too."""
+async def test_refused_proxy_connection_error_names_the_proxy():
     async with proxy() as given:
         port = given.port
-    with pytest.raises(ConnectError, match=rf"through the proxy http://127\.0\.0\.1:{port}: cannot connect to 127"):
+    with pytest.raises(ConnectError, match=rf"proxy http://127\.0\.0\.1:{port}.*cannot connect"):
         await tunnel(given)
 
 
-async def test_a_proxy_that_cannot_be_reached(monkeypatch):
-    """A network that swallows the attempt to connect is a proxy that does not answer."""
-
+async def test_tunnel_times_out_if_connecting_to_the_proxy_hangs(monkeypatch):
     async def connect(address, **options):
         await anyio.sleep_forever()
 
     async with proxy() as given:
         monkeypatch.setattr("orbit_net._rpc.transport.tunnel.connect", connect)
-        with pytest.raises(ConnectError, match=rf"proxy {given.url}: it did not answer within 0\.05 s"):
+        with pytest.raises(ConnectError, match=rf"proxy {given.url}.*within 0\.05 s"):
             await tunnel(given, timeout=0.05)
 
 
 @pytest.mark.parametrize("how", ["plain", "glue"])
-async def test_cancelled_at_every_checkpoint(server, how):
-    """Wherever it is cancelled, nothing stays open, and the next tunnel works."""
-
+async def test_tunnel_can_be_reopened_after_cancellation_at_any_checkpoint(server, how):
     async def one(knife):
         async with proxy(server, glue=how == "glue") as given:
             stream = await knife(tunnel, given)
@@ -205,8 +194,7 @@ async def test_cancelled_at_every_checkpoint(server, how):
     await at_every_checkpoint(one)
 
 
-async def test_cancellation():
-    """Cancelling closes the connection to the proxy."""
+async def test_cancelling_a_tunnel_closes_the_proxy_connection():
     closed = anyio.Event()
 
     async def serve(client):

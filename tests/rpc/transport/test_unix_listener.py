@@ -1,4 +1,4 @@
-"""Unix sockets of servers: whose path it is, and what becomes of the file."""
+"""Unix socket listeners: paths in use, stale socket files, and cleanup."""
 
 import os
 import signal
@@ -47,8 +47,7 @@ def left_behind(path):
         dead.listen()
 
 
-async def test_a_live_socket_is_not_stolen(tmp_path):
-    """A second server gets "in use", by any name of the path, and the first goes on."""
+async def test_listen_rejects_a_unix_path_in_use_under_any_spelling(tmp_path):
     path = tmp_path / "s"
     (tmp_path / "link").symlink_to(path)
     async with Server([Echo()], codec=RawCodec()) as first, Server([Echo()], codec=RawCodec()) as second:
@@ -63,8 +62,7 @@ async def test_a_live_socket_is_not_stolen(tmp_path):
         assert second.addresses == ()
 
 
-async def test_the_socket_of_another_program_is_not_stolen(tmp_path):
-    """Nor is one whose backlog is full: it does not accept now, and it is there."""
+async def test_listen_rejects_a_unix_path_whose_listener_has_a_full_backlog(tmp_path):
     path = tmp_path / "s"
     with closing(socket.socket(socket.AF_UNIX)) as busy:
         busy.bind(str(path))
@@ -84,8 +82,7 @@ async def test_the_socket_of_another_program_is_not_stolen(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_dead_socket_is_replaced(tmp_path):
-    """The file that a killed server left is no obstacle."""
+async def test_socket_file_of_a_killed_server_is_replaced(tmp_path):
     path = tmp_path / "s"
     child = subprocess.Popen(
         [sys.executable, "-c", CHILD.format(address=f"unix:{path}")],
@@ -106,8 +103,7 @@ async def test_a_dead_socket_is_replaced(tmp_path):
 
 
 @pytest.mark.parametrize("end", ["block", "close", "drain", "cancel"])
-async def test_the_own_file_goes(tmp_path, end):
-    """Whatever ends the server; and the path is free for the next one."""
+async def test_server_removes_its_socket_file_however_it_stops(tmp_path, end):
     path = tmp_path / "s"
     for _ in range(2):
         left_behind(path)
@@ -125,8 +121,7 @@ async def test_the_own_file_goes(tmp_path, end):
         assert not path.exists()
 
 
-async def test_the_file_of_another_stays(tmp_path):
-    """A file that has taken the place of ours is not ours to remove."""
+async def test_server_does_not_remove_a_file_that_replaced_its_socket(tmp_path):
     path = tmp_path / "s"
     async with Server([Echo()], codec=RawCodec()) as server:
         await server.listen(f"unix:{path}")
@@ -145,8 +140,7 @@ async def test_the_file_of_another_stays(tmp_path):
         (tmp_path / "gone").rmdir()
 
 
-async def test_what_is_no_socket_stays(tmp_path):
-    """A file, a folder and a link to nowhere are refused and left alone; so is what is no path."""
+async def test_listen_rejects_and_preserves_paths_that_are_not_sockets(tmp_path):
     file, folder, link = tmp_path / "file", tmp_path / "folder", tmp_path / "link"
     file.write_text("text")
     folder.mkdir()
@@ -172,8 +166,7 @@ async def start(path, won, lost):
 
 
 @pytest.mark.slow
-async def test_of_many_that_start_at_once_one_gets_the_path(tmp_path):
-    """Each finds the dead socket, and exactly one replaces it."""
+async def test_exactly_one_concurrent_listener_replaces_a_stale_socket(tmp_path):
     path = tmp_path / "s"
     for _ in range(10):
         left_behind(path)
@@ -187,8 +180,7 @@ async def test_of_many_that_start_at_once_one_gets_the_path(tmp_path):
         assert not path.exists()
 
 
-async def test_the_abstract_namespace_has_no_file(tmp_path):
-    """There the system keeps the names apart."""
+async def test_abstract_unix_socket_serves_calls_and_rejects_a_second_listener(tmp_path):
     name = f"unix-abstract:{tmp_path}"
     async with Server([Echo()], codec=RawCodec()) as first, Server([Echo()]) as second:
         await first.listen(name)

@@ -1,4 +1,4 @@
-"""Tasks that wait on a stream, for something to arrive or for room to send, all go on when there is cause to."""
+"""Waking of tasks that wait on a stream for messages or for send capacity."""
 
 import anyio
 import pytest
@@ -161,8 +161,7 @@ async def test_a_stream_that_ends_wakes_all_who_wait_on_it(site, client, end):
 
 
 @pytest.mark.parametrize("end", ENDS)
-async def test_a_stream_that_ends_gives_up_its_place_in_the_queue(site, end):
-    """A handler whose turn to queue has not come hears of the end of its call at once, though the writer is busy."""
+async def test_ended_stream_is_removed_from_the_send_queue_immediately(site, end):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
     _, blocking, busy = made.streams
@@ -181,8 +180,7 @@ async def test_a_stream_that_ends_gives_up_its_place_in_the_queue(site, end):
         stream.release()
 
 
-async def test_a_client_that_has_its_answer_waits_for_no_room(site):
-    """The response is complete: what else the request had to say interests nobody."""
+async def test_complete_response_releases_a_client_sender_from_backpressure(site):
     made = site(client=True, settings=WireSettings(send_high_water=10))
     await made.begin(INITIAL_WINDOW_SIZE=0)
     made.stream.send(bytes(100))
@@ -194,8 +192,7 @@ async def test_a_client_that_has_its_answer_waits_for_no_room(site):
     made.stream.release()
 
 
-async def test_a_server_whose_request_has_ended_still_waits_for_room(site):
-    """It is the answer that waits, and its reader has not gone."""
+async def test_server_sender_stays_under_backpressure_after_the_request_ends(site):
     made = site(client=False, settings=WireSettings(send_high_water=10))
     await made.begin(INITIAL_WINDOW_SIZE=0)
     await made.peer.send(made.peer.data(1, end=True))
@@ -210,8 +207,7 @@ async def test_a_server_whose_request_has_ended_still_waits_for_room(site):
 
 
 @pytest.mark.parametrize("client", [True, False])
-async def test_room_comes_at_the_low_water_mark(site, client):
-    """All who wait go on when half of the high-water mark is left, and not before."""
+async def test_blocked_senders_resume_at_the_low_water_mark(site, client):
     made = site(client=client, settings=WireSettings(send_high_water=100))
     await made.begin(INITIAL_WINDOW_SIZE=0)
     assert made.stream.send(bytes(195)) is False
@@ -227,8 +223,7 @@ async def test_room_comes_at_the_low_water_mark(site, client):
     made.stream.release()
 
 
-async def test_the_writer_that_falls_idle_calls_up_who_can_send_at_once(site):
-    """Streams that their peer does not read fill the connection; one that it does read waits for the writer only."""
+async def test_idle_writer_admits_a_sender_with_open_window_despite_a_full_queue(site):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
     blocking, reading = made.streams
@@ -263,8 +258,7 @@ async def test_one_small_message_of_each_stream_passes_a_full_queue(site):
         stream.release()
 
 
-async def test_only_one_at_a_time_is_called_up_by_an_idle_writer(site):
-    """What can leave at once is one message: the next waits until that was written."""
+async def test_idle_writer_admits_one_waiting_sender_at_a_time(site):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=3, INITIAL_WINDOW_SIZE=0)
     made.stream.send(bytes(200))
@@ -295,7 +289,7 @@ async def test_only_one_at_a_time_is_called_up_by_an_idle_writer(site):
         stream.release()
 
 
-async def test_those_who_wait_go_on_in_order_as_the_queue_falls(site):
+async def test_waiting_senders_resume_in_fifo_order_as_the_queue_drains(site):
     """First come, first served: one by one below the high-water mark, together below half of it."""
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=200))
     await made.begin(streams=4, INITIAL_WINDOW_SIZE=0)
@@ -314,8 +308,7 @@ async def test_those_who_wait_go_on_in_order_as_the_queue_falls(site):
 
 
 @pytest.mark.parametrize("end", [_release, _reset, _break_stream])
-async def test_what_a_stream_leaves_behind_makes_room_for_those_who_wait(site, end):
-    """What it had queued is gone at once, and with it the reason to wait, though the writer is busy."""
+async def test_ended_stream_frees_its_queued_bytes_for_waiting_senders(site, end):
     made = site(client=False, settings=WireSettings(send_high_water=10, connection_high_water=100))
     await made.begin(streams=2, INITIAL_WINDOW_SIZE=0)
     made.stream.send(bytes(200))
@@ -333,8 +326,7 @@ async def test_what_a_stream_leaves_behind_makes_room_for_those_who_wait(site, e
         stream.release()
 
 
-async def test_a_cancelled_place_in_the_queue_is_given_up(site):
-    """Whoever was cancelled is neither called up nor counted as held."""
+async def test_cancelled_sender_is_removed_from_the_send_queue(site):
     made = site(client=False, settings=WireSettings(connection_high_water=100))
     await made.begin(INITIAL_WINDOW_SIZE=0)
     made.stream.send(bytes(200))
@@ -345,8 +337,7 @@ async def test_a_cancelled_place_in_the_queue_is_given_up(site):
     made.stream.release()
 
 
-async def test_the_writer_knows_what_it_has_handed_on(site):
-    """Only streams whose headers were given to the transport may have reached the peer."""
+async def test_goaway_marks_a_stream_unsent_only_if_its_headers_were_not_written(site):
     made = site(client=True)
     await made.begin()
     assert made.connection.writer.handed == 3

@@ -1,4 +1,4 @@
-"""A socket without a transport of the event loop: as anyio's streams are, on TCP and Unix sockets."""
+"""SocketStream behaves like anyio's byte streams, on TCP and Unix sockets."""
 
 import errno
 import socket
@@ -32,8 +32,7 @@ async def pair(family=socket.AF_UNIX):
         await end.aclose()
 
 
-async def test_what_is_sent_arrives_in_order():
-    """Whatever the sizes, with one task that sends and one that receives; then comes the end."""
+async def test_socket_stream_delivers_all_bytes_in_order_then_eof():
     pieces = [bytes([number % 251]) * (number * 997 % 70_000) for number in range(200)]
     async with pair() as (near, far), anyio.create_task_group() as tasks:
 
@@ -50,8 +49,7 @@ async def test_what_is_sent_arrives_in_order():
         assert received == b"".join(pieces)
 
 
-async def test_a_cancelled_send_tears_nothing():
-    """What did not leave leaves with the next send, in its place."""
+async def test_cancelled_socket_send_is_completed_by_the_next_send():
     message = bytes(range(256)) * 20_000
     async with pair() as (near, far):
         with anyio.move_on_after(0.01) as given_up:
@@ -65,8 +63,7 @@ async def test_a_cancelled_send_tears_nothing():
         assert received == message + b"next"
 
 
-async def test_what_fits_leaves_at_once():
-    """Pieces go out by one call, and False says that a part is left."""
+async def test_send_now_returns_whether_all_bytes_were_written():
     async with pair() as (near, far):
         assert near.send_now([b"one ", memoryview(b"two"), *[b"."] * 100])
         assert await far.receive() == b"one two" + b"." * 100
@@ -78,8 +75,7 @@ async def test_what_fits_leaves_at_once():
                 left -= len(await far.receive(2**20))
 
 
-async def test_a_socket_that_always_has_data_lets_the_others_go_on():
-    """Both directions yield to the scheduler after a bounded amount, though they never have to wait."""
+async def test_always_ready_socket_still_yields_to_other_tasks():
     turns = 0
 
     async def other():
@@ -99,8 +95,7 @@ async def test_a_socket_that_always_has_data_lets_the_others_go_on():
         tasks.cancel_scope.cancel()
 
 
-async def test_a_cancelled_receive_loses_nothing():
-    """Whenever the bytes come, before the cancellation or after it."""
+async def test_cancelled_socket_receive_loses_no_bytes():
     async with pair() as (near, far):
         received = bytearray()
         for number in range(300):
@@ -123,8 +118,7 @@ async def test_a_cancelled_receive_loses_nothing():
         assert received == bytes(number % 251 for number in range(300))
 
 
-async def test_bytes_that_came_before_a_cancellation_from_outside(anyio_backend_name):
-    """asyncio cancels a task whose bytes are there already; the next one gets them, as many as it asks for."""
+async def test_native_asyncio_cancellation_of_receive_loses_no_bytes(anyio_backend_name):
     if anyio_backend_name != "asyncio":
         pytest.skip("not applicable: trio has no foreign cancellation")
     import asyncio
@@ -158,8 +152,7 @@ async def test_bytes_keep_their_order_after_a_cancellation(anyio_backend_name):
         assert [await near.receive(4), await near.receive(4)] == [b"abcd", b"efgh"]
 
 
-async def test_one_task_at_a_time_receives():
-    """Another is refused at once, and the first gets what comes."""
+async def test_second_concurrent_socket_receive_raises_busy_resource_error():
     async with pair() as (near, far), anyio.create_task_group() as tasks:
         received = []
 
@@ -174,8 +167,7 @@ async def test_one_task_at_a_time_receives():
     assert received == [b"for the first"]
 
 
-async def test_what_nobody_reads_costs_nothing():
-    """The event loop does not turn for a socket that is readable while its task does something else."""
+async def test_unread_readable_socket_does_not_spin_the_event_loop():
     async with pair() as (near, far):
         await far.send(b"first")
         assert await near.receive() == b"first"
@@ -186,8 +178,7 @@ async def test_what_nobody_reads_costs_nothing():
         assert await near.receive() == b"second"
 
 
-async def test_closing_ends_whoever_waits():
-    """With the error of anyio's streams, on either side; and to close twice does nothing."""
+async def test_closing_a_socket_stream_wakes_its_receiver_and_ends_the_peer():
     async with pair() as (near, far):
         errors = []
 
@@ -212,8 +203,7 @@ async def test_closing_ends_whoever_waits():
                 await far.send(b"to nobody")
 
 
-async def test_it_knows_both_ends(tmp_path):
-    """By anyio's attributes, whose names applications may know."""
+async def test_socket_stream_exposes_local_and_remote_address_attributes(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         stream = await connect(TcpAddress("localhost", port))
@@ -256,8 +246,7 @@ async def test_a_full_backlog_of_a_unix_socket_is_waited_for(tmp_path):
             end.close()
 
 
-async def test_calls_run_over_it():
-    """Unary calls and a stream, with messages that are larger than any buffer."""
+async def test_unary_calls_of_any_size_work_over_socket_streams():
     with anyio.fail_after(HANG):
         async with running() as (_, _, stub):
             for size in (0, 100, 3_000_000):
@@ -283,7 +272,7 @@ async def test_a_small_call_passes_a_large_message():
             assert done == [2**26]
 
 
-async def test_a_socket_that_is_lost_at_once_is_closed(monkeypatch):
+async def test_socket_is_closed_if_setting_its_options_fails(monkeypatch):
     """The server may reset it before its options are set."""
     lost = []
 
@@ -298,8 +287,7 @@ async def test_a_socket_that_is_lost_at_once_is_closed(monkeypatch):
     assert [raw.fileno() for raw in lost] == [-1]
 
 
-async def test_a_refusal_has_the_reason_of_the_system():
-    """For an address in numbers, a name, and a path."""
+async def test_connect_error_includes_the_os_reason():
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
     for address in (TcpAddress("127.0.0.1", port), TcpAddress("localhost", port)):
