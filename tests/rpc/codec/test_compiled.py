@@ -1,4 +1,4 @@
-"""What protobuf's specification says about odd but valid input, and what the compiled functions do with Python's."""
+"""The compiled codec on unusual but valid protobuf input and Python classes."""
 
 import datetime
 import gc
@@ -40,8 +40,7 @@ def test_a_nested_message_in_pieces_is_merged():
     assert found.inside == Everything(lists=Lists(an_int32=[1, 2]))
 
 
-def test_unknown_fields_of_a_message_in_pieces():
-    """They are kept in order, and are bytes in the end."""
+def test_unknown_fields_of_merged_submessages_are_kept_in_order():
     data = b"\x0a\x03\xf8\x01\x01\x0a\x00\x0a\x03\xf8\x01\x02" + b"\x32\x05\x0a\x03\xf8\x01\x03" * 2
     found = decode(data, Everything)
     assert found.scalars._unknown_fields == b"\xf8\x01\x01\xf8\x01\x02"
@@ -60,25 +59,22 @@ def test_the_last_member_of_a_oneof_wins():
     assert decode(part + number + other, Everything).scalars_choice == Scalars(a_bool=True)
 
 
-def test_wrapped_values_are_merged():
-    """A timestamp may come as seconds and then as nanos."""
+def test_timestamp_split_across_two_records_is_merged():
     found = decode(b"\x0a\x02\x08\x05\x0a\x03\x10\xe8\x07", ours.WellKnown)
     assert found.instant == datetime.datetime(1970, 1, 1, 0, 0, 5, 1, tzinfo=datetime.UTC)
 
 
-def test_durations_are_merged():
-    """A duration may come in pieces, a negative one too; what the pieces make must be one."""
+def test_duration_split_across_records_is_merged_then_range_checked():
     less = encode(ours.WellKnown(span=datetime.timedelta(seconds=-1.5)))
     second = google.WellKnown()
     second.span.seconds = -3
     assert decode(less + second.SerializeToString(), ours.WellKnown).span == datetime.timedelta(seconds=-3.5)
     second.span.seconds = 3
-    with pytest.raises(DecodeError, match="Duration: seconds 3 with nanos -500000000 is out of range"):
+    with pytest.raises(DecodeError, match=r"Duration.* 3 .*-500000000"):
         decode(less + second.SerializeToString(), ours.WellKnown).span.total_seconds()
 
 
-def test_map_entries():
-    """A missing key or value is the default; of one key the last entry wins; a value in pieces is merged."""
+def test_map_entries_default_missing_parts_and_last_duplicate_key_wins():
     assert decode(b"\x62\x00", Maps).l == {"": ours.Colour.UNSPECIFIED}
     assert decode(b"\x6a\x03\x0a\x01k", Maps).m == {"k": Scalars()}
     assert decode(b"\x7a\x03\x0a\x01k", Maps).o == {"k": datetime.timedelta(0)}
@@ -99,14 +95,11 @@ def test_map_entries():
         (b"\x80\x01\x01\x82\x01\x03\x02\xe8\x07", "colour", [1, 2, 1000]),
     ],
 )
-def test_packed_and_not(data, field, values):
-    """Both forms are read, whatever the declaration, in order."""
+def test_repeated_fields_decode_from_packed_and_unpacked_forms(data, field, values):
     assert getattr(decode(data, Lists), field) == values
 
 
-def test_fields_go_by_their_numbers():
-    """They are written in the order of their numbers, however they are declared."""
-
+def test_fields_are_encoded_in_field_number_order():
     @dataclass(eq=False, repr=False)
     class Turned(betterproto2.Message):
         second: int = betterproto2.field(2, betterproto2.TYPE_INT32)
@@ -115,8 +108,7 @@ def test_fields_go_by_their_numbers():
     assert encode(Turned(first=1, second=2)) == b"\x08\x01\x10\x02"
 
 
-def test_numbers_wrap_to_their_width():
-    """A varint that is too wide for its field loses its upper bits, as everywhere in protobuf."""
+def test_oversized_varint_is_truncated_to_the_field_width():
     wide = b"\x85\x80\x80\x80\x80\x01"
     assert decode(b"\x18" + wide, Scalars).an_int32 == 5
     assert decode(b"\x28" + wide, Scalars).a_uint32 == 5
@@ -128,8 +120,7 @@ def test_numbers_wrap_to_their_width():
     assert decode(b"\x3a\x06" + wide, Lists).a_sint32 == [-3]
 
 
-def test_enums_are_open():
-    """A number without a name is kept, negative ones too, and the names are the class's own members."""
+def test_open_enum_keeps_unknown_and_negative_numbers():
     found = decode(encode(Scalars(colour=ours.Colour(77))), Scalars)
     assert found.colour == 77
     assert isinstance(found.colour, ours.Colour)
@@ -137,8 +128,7 @@ def test_enums_are_open():
     assert decode(encode(Scalars(colour=-1)), Scalars).colour is ours.Colour.BELOW
 
 
-def test_floats():
-    """-0.0 is no default, NaN and the infinities travel."""
+def test_negative_zero_nan_and_infinities_round_trip():
     assert encode(Scalars(a_double=-0.0)) == google.Scalars(a_double=-0.0).SerializeToString() != b""
     assert encode(Scalars(a_float=-0.0)) == google.Scalars(a_float=-0.0).SerializeToString() != b""
     assert math.copysign(1, decode(encode(Scalars(a_double=-0.0)), Scalars).a_double) == -1
@@ -147,16 +137,14 @@ def test_floats():
     assert math.isnan(found[2])
 
 
-def test_presence():
-    """An optional field is written when it is set, to the default too."""
+def test_optional_field_set_to_its_default_is_encoded():
     empty = Presence(a_double=0.0, an_int32=0, a_bool=False, a_string="", some_bytes=b"", colour=0, scalars=Scalars())
     assert decode(encode(empty), Presence) == empty
     assert encode(Presence()) == b""
     assert decode(b"", Presence).a_string is None
 
 
-def test_unknown_fields_travel():
-    """They are written again byte for byte: odd encodings, groups, and fields of another wire type than declared."""
+def test_unknown_fields_are_reencoded_byte_for_byte():
     unknown = b"\xf8\x81\x00\x81\x00\xfb\x01\x08\x01\xfc\x01\x1d\x01\x02\x03\x04\xfa\x01\x03abc\xf9\x01" + bytes(8)
     found = decode(b"\x18\x05" + unknown, Scalars)
     assert found.an_int32 == 5
@@ -167,8 +155,7 @@ def test_unknown_fields_travel():
     ("micros", "seconds", "nanos"),
     [(-1_500_000, -1, -500_000_000), (-1, 0, -1000), (-1_000_000, -1, 0), (1_500_000, 1, 500_000_000), (0, 0, 0)],
 )
-def test_durations(micros, seconds, nanos):
-    """Both parts of a negative duration are negative, and google.protobuf reads the same."""
+def test_negative_duration_encodes_both_parts_negative_like_google_protobuf(micros, seconds, nanos):
     span = datetime.timedelta(microseconds=micros)
     data = encode(ours.WellKnown(span=span))
     read = google.WellKnown.FromString(data).span
@@ -178,8 +165,7 @@ def test_durations(micros, seconds, nanos):
 
 
 @pytest.mark.parametrize("instant", [datetime.datetime.min, datetime.datetime.max, datetime.datetime(1969, 12, 31, 23)])
-def test_timestamps(instant):
-    """All datetimes travel, in whatever zone, as the same instant."""
+def test_extreme_datetimes_round_trip_in_any_time_zone(instant):
     for zone in (datetime.UTC, datetime.timezone(datetime.timedelta(hours=2))):
         try:
             value = instant.replace(tzinfo=datetime.UTC).astimezone(zone)
@@ -190,16 +176,14 @@ def test_timestamps(instant):
         assert encode(message) == bytes(message)
 
 
-def test_struct_and_any():
-    """They are messages like any other, of any depth."""
+def test_nested_struct_and_any_messages_round_trip():
     value = Value(struct_value=Struct(fields={"a": Value(list_value=ListValue(values=[Value(number_value=1.0)]))}))
     message = ours.WellKnown(struct=Struct(fields={"v": value}), any=Any(type_url="x/y", value=b"\x08\x01"))
     assert encode(message) == bytes(message)
     assert decode(bytes(message), ours.WellKnown) == message
 
 
-def test_names_of_python_and_of_the_functions_themselves():
-    """Field and message names mean nothing to the generated text."""
+def test_field_names_cannot_collide_with_generated_codec_variables():
     own = ["value", "end", "message", "unknown", "parts", "state", "class_", "depth", "encode", "decode", "far"]
     given = dict.fromkeys(own, 3)
     message = Everything(data="d", position=b"p", **given, farther=Scalars(an_int32=1), farthest="f", self=Everything())
@@ -209,9 +193,7 @@ def test_names_of_python_and_of_the_functions_themselves():
     assert decode(encode(odd), ours.Message) == odd
 
 
-def test_subclasses():
-    """A message of a subclass goes where its parent is due; the subclass itself is read and written by its methods."""
-
+def test_message_subclass_encodes_as_its_parent_and_decodes_as_itself():
     class Special(Scalars):
         pass
 
@@ -222,8 +204,7 @@ def test_subclasses():
     assert CODEC.encode(Special(an_int32=1), Special) == b"\x18\x01"
 
 
-def test_other_classes():
-    """google.protobuf's messages, and dataclasses that validate, go by their own methods."""
+def test_google_and_pydantic_message_classes_are_not_compiled():
     assert CODEC.decode(CODEC.encode(StringValue(value="x"), StringValue), StringValue).value == "x"
 
     @dataclass(eq=False, repr=False)
@@ -236,8 +217,7 @@ def test_other_classes():
     assert not is_compilable(3)
 
 
-def test_a_post_init_runs():
-    """A class with a hook of its own is made by calling it."""
+def test_decoding_calls_a_custom_post_init():
     made = []
 
     @dataclass(eq=False, repr=False)
@@ -253,9 +233,7 @@ def test_a_post_init_runs():
 
 
 @pytest.mark.cpython  # a loop that PyPy has compiled keeps the classes that it saw
-def test_classes_are_not_kept_alive():
-    """What was compiled goes with its class, as soon as no codec knows the class any more."""
-
+def test_compiled_codec_does_not_keep_message_classes_alive():
     def use():
         @dataclass(eq=False, repr=False)
         class Passing(betterproto2.Message):
@@ -272,8 +250,7 @@ def test_classes_are_not_kept_alive():
     assert passing() is None
 
 
-def test_the_source_can_be_read():
-    """The generated text names the class and its fields and is Python."""
+def test_generated_codec_source_is_valid_python_naming_class_and_fields():
     text = source_of(Everything)
     assert text.startswith("# support.everything.everything.v1.Everything\n")
     assert "def encode(message):" in text

@@ -39,7 +39,7 @@ duplicates = pytest.mark.parametrize(
         {"number": 0, "presence": {"a_bool": False}, "known": {"a_bool": {}, "span": {}}, "maps": {"o": {"": {}}}},
     ],
 )
-def test_message_keeps_its_bytes(duplicate, fields):
+def test_copied_or_pickled_message_keeps_its_bytes(duplicate, fields):
     data = google.Everything(**fields).SerializeToString() + b"\xf8\x7f\x01"
     twin = duplicate(Everything.parse(data))
     assert bytes(twin) == Any.pack(twin).value == bytes(Any.pack(twin).unpack()) == data
@@ -68,14 +68,14 @@ def _observed(error):
 
 
 @duplicates
-def test_exception_keeps_its_class_text_and_attributes(duplicate):
+def test_copied_or_pickled_exception_keeps_class_text_and_attributes(duplicate):
     for error in _exceptions():
         error.add_note("a note")
         assert _observed(duplicate(error)) == _observed(error)
 
 
 @duplicates
-def test_rpc_error_keeps_its_rich_details_without_the_channel(duplicate):
+def test_copied_rpc_error_keeps_its_rich_details_without_the_channel(duplicate):
     error = errors.RpcError(Status.UNAVAILABLE, "down", b"x", unpack=lambda _: [ErrorInfo(reason="QUOTA")])
     assert duplicate(error).detail(ErrorInfo).reason == "QUOTA"
 
@@ -100,7 +100,7 @@ def test_cached_hash_is_not_pickled():
 @pytest.mark.slow
 @pytest.mark.once
 @duplicates
-def test_public_constants_enums_and_default_values(duplicate, monkeypatch):
+def test_public_constants_enums_and_defaults_survive_copy_and_pickle(duplicate, monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parents[3] / "scripts")
     values = []
     for module, names in import_module("website.reference").public().items():

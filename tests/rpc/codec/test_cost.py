@@ -64,8 +64,7 @@ def spent(codec, data, cls):
         pytest.param(filled(b"", b"\x92\x01\x00"), ours.Lists, id="timestamps"),
     ],
 )
-def test_elements_are_limited(data, cls):
-    """More elements than the limit are refused in the time that the limit takes."""
+def test_input_over_the_element_limit_is_rejected_quickly(data, cls):
     seconds, outcome = spent(Codec(), data, cls)
     assert outcome is not None
     assert "more than 100000 elements" in outcome
@@ -83,8 +82,7 @@ def test_elements_are_limited(data, cls):
         pytest.param(packed(b"\x72", b"x"), ours.Scalars, id="a string"),
     ],
 )
-def test_what_is_read_at_once(data, cls):
-    """Values that Python takes all at once are not limited, nor are as many packed numbers as take no longer."""
+def test_bulk_decoded_values_pass_the_element_limit_and_decode_quickly(data, cls):
     seconds, outcome = spent(Codec(), data, cls)
     assert outcome is None
     assert within(seconds, REFUSED)
@@ -99,15 +97,13 @@ def test_what_is_read_at_once(data, cls):
         pytest.param(filled(b"", b"\x22\x02\x0a\x00", size=2**20), ours.Everything, id="a map within a message"),
     ],
 )
-def test_pieces_are_merged_in_linear_time(data, cls):
-    """A message that comes in 150,000 pieces is not copied for each."""
+def test_fragmented_submessage_is_merged_in_linear_time(data, cls):
     seconds, outcome = spent(Codec(max_elements=10**9), data, cls)
     assert outcome is None
     assert within(seconds, LINEAR)
 
 
-def test_damage_at_the_end():
-    """Looking for the fault takes no longer than a few times the reading."""
+def test_error_at_the_end_of_a_large_message_is_located_quickly():
     seconds, outcome = spent(
         Codec(), filled(b"", b"\x32\x05\x0a\x03\xf8\x01\x01", b"\x18", size=230_000), ours.Everything
     )

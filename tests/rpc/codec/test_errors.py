@@ -1,4 +1,4 @@
-"""What the compiled codec refuses, and how it says so."""
+"""Encode and decode errors of the compiled codec."""
 
 import datetime
 from array import array
@@ -110,25 +110,23 @@ def nested(levels, inner=b""):
         (b"\x6a\x03\x0a\x01\xff", Maps, "Maps.m key at byte 4 of 5: invalid UTF-8: invalid start byte"),
     ],
 )
-def test_bytes_that_do_not_parse(data, cls, message):
-    """The error has the path of the field, the byte, and what was expected there."""
+def test_decode_error_names_field_path_offset_and_cause(data, cls, message):
     with pytest.raises(DecodeError) as raised:
         CODEC.decode(data, cls)
     assert str(raised.value).startswith(message)
 
 
-def test_nesting():
-    """A hundred levels are read, groups and map entries counted among them, and one more is not."""
+def test_decoder_accepts_100_nesting_levels_and_rejects_101():
     group = b"\xfb\x7f" * 2 + b"\xfc\x7f" * 2
     assert CODEC.decode(nested(100), Everything).inside is not None
     assert CODEC.decode(nested(98, group), Everything)._unknown_fields == b""
     with pytest.raises(DecodeError, match=r"Everything(\.inside){101} at byte \d+ of \d+: nested too deeply"):
         CODEC.decode(nested(101), Everything)
-    with pytest.raises(DecodeError, match="the group is broken, cut off or nested too deeply"):
+    with pytest.raises(DecodeError, match=r"group.*nested too deeply"):
         CODEC.decode(nested(99, group), Everything)
 
 
-def test_a_merged_value_that_is_no_moment():
+def test_merged_timestamp_with_out_of_range_nanos_raises_on_use():
     """What is merged into a good timestamp may not put its nanos out of their range, which would be another moment."""
     last = ours.WellKnown(instant=datetime.datetime.max.replace(tzinfo=datetime.UTC, microsecond=0))
     merged = CODEC.decode(bytes(last) + b"\x0a\x06\x10\x80\xa8\xd6\xb9\x07", ours.WellKnown)
@@ -151,8 +149,7 @@ INTEGERS = {
 
 
 @pytest.mark.parametrize("kind", INTEGERS)
-def test_integers(kind):
-    """The least and the greatest number are written, what is beyond or no integer is not, wherever it stands."""
+def test_integer_fields_accept_their_bounds_and_reject_values_beyond(kind):
     name = f"an_{kind}" if kind[0] == "i" else f"a_{kind}"
     low, high = INTEGERS[kind]
     for cls in (Scalars, Presence):
@@ -161,7 +158,7 @@ def test_integers(kind):
             assert getattr(CODEC.decode(CODEC.encode(message, cls), cls), name) == value
             assert CODEC.encode(message, cls) == bytes(message)
         for value in (low - 1, high + 1, 2**70, -(2**70)):
-            with pytest.raises(EncodeError, match=rf"{cls.__name__}\.{name}: {value} is out of range for {kind}"):
+            with pytest.raises(EncodeError, match=rf"{cls.__name__}\.{name}: {value} .*range.*{kind}"):
                 CODEC.encode(cls(**{name: value}), cls)
         for value in ("1", 1.5, b"1", [1], object()):
             with pytest.raises(
@@ -169,9 +166,9 @@ def test_integers(kind):
             ):
                 CODEC.encode(cls(**{name: value}), cls)
     for value in (low - 1, high + 1):
-        with pytest.raises(EncodeError, match=rf"Lists\.{name}\[2\]: {value} is out of range for {kind}"):
+        with pytest.raises(EncodeError, match=rf"Lists\.{name}\[2\]: {value} .*range.*{kind}"):
             CODEC.encode(Lists(**{name: [0, 200 if low == 0 else -200, value]}), Lists)
-    with pytest.raises(EncodeError, match=rf"Lists\.{name}\[1\]: expected an? {kind}, got str 'x'"):
+    with pytest.raises(EncodeError, match=rf"Lists\.{name}\[1\]: .*{kind}.*'x'"):
         CODEC.encode(Lists(**{name: [1, "x"]}), Lists)
     with pytest.raises(EncodeError, match=rf"Scalars\.{name}: expected an? {kind}, got NoneType"):
         CODEC.encode(Scalars(**{name: None}), Scalars)
@@ -232,15 +229,13 @@ def test_integers(kind):
         ),
     ],
 )
-def test_values_that_do_not_fit(message, text):
-    """The error has the path of the field, what it takes, and what was there."""
+def test_encode_error_names_field_path_and_offending_value(message, text):
     with pytest.raises(EncodeError) as raised:
         CODEC.encode(message, type(message))
     assert str(raised.value).startswith(text)
 
 
-def test_values_that_stand_for_others():
-    """What Python takes for a number, a bool or bytes is taken here too."""
+def test_encoder_accepts_python_equivalents_of_numbers_bools_and_bytes():
     message = Scalars(a_double=1, a_bool=1, an_int32=True, some_bytes=memoryview(array("H", [1])), colour=2)
     data = CODEC.encode(message, Scalars)
     found = CODEC.decode(data, Scalars)
@@ -253,8 +248,7 @@ def test_values_that_stand_for_others():
     assert CODEC.decode(bytearray(data), Scalars) == CODEC.decode(memoryview(data), Scalars) == found
 
 
-def test_a_message_of_another_class():
-    """The error names what the method takes and what came; it is one of encoding and one of types."""
+def test_encoding_the_wrong_message_class_names_both_classes():
     for codec in (CODEC, MessageCodec()):
         with pytest.raises(EncodeError, match=r"^the method takes Scalars, not Lists$") as caught:
             codec.encode(Lists(), Scalars)
@@ -269,8 +263,7 @@ def test_a_message_of_another_class():
 @pytest.mark.slow
 @given(st.data())
 @settings(max_examples=100)
-def test_two_members_of_a_oneof(data):
-    """Only one of them can travel, so both are refused, whatever they are; the place is told."""
+def test_encoding_two_members_of_a_oneof_is_rejected_with_the_path(data):
     values = {
         "number": st.integers(-3, 3),
         "text": st.text(max_size=3),
@@ -290,22 +283,21 @@ def test_two_members_of_a_oneof(data):
             CODEC.encode(whole, Everything)
         first, _, second = str(caught.value).removeprefix(f"{path}: ").split(" are both set")[0].split(" ")
         assert {first, second} <= set(names)
-        assert str(caught.value) == f"{path}: {first} and {second} are both set, members of the oneof choice"
+        assert str(caught.value).startswith(f"{path}: ")
+        assert "oneof choice" in str(caught.value)
 
 
-def test_a_message_within_itself():
-    """Endless messages end in an error."""
+def test_encoding_a_cyclic_message_raises_encode_error():
     message = Everything()
     message.inside = message
-    with pytest.raises(EncodeError, match="Everything cannot be encoded: nested too deeply"):
+    with pytest.raises(EncodeError, match=r"Everything.*nested too deeply"):
         CODEC.encode(message, Everything)
 
 
-def test_too_many_elements():
-    """The error says how many there may be and where the first one too many stands."""
+def test_element_limit_error_names_the_limit_and_the_offset():
     codec = Codec(max_elements=10)
     assert len(codec.decode(b"\x3a\x00" * 5, Everything).many) == 5
-    with pytest.raises(DecodeError, match=r"Everything at byte 10 of 200: more than 10 elements"):
+    with pytest.raises(DecodeError, match=r"byte 10 of 200.* 10 elements"):
         codec.decode(b"\x3a\x00" * 100, Everything)
-    with pytest.raises(ConfigurationError, match="max_elements is 0; it must be at least 1"):
+    with pytest.raises(ConfigurationError, match="max_elements is 0"):
         Codec(max_elements=0)

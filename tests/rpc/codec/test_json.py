@@ -34,7 +34,7 @@ URL = "type.googleapis.com/"
         (Everything, {"number": 0, "class": 1}),
     ],
 )
-def test_canonical_form_is_that_of_google(cls, canonical):
+def test_canonical_json_matches_google_protobuf(cls, canonical):
     message = cls.from_json(json.dumps(canonical))
     assert json.loads(message.to_json()) == message.to_dict() == canonical
     assert cls.from_dict(canonical) == message
@@ -55,7 +55,7 @@ def test_canonical_form_is_that_of_google(cls, canonical):
         ('{"number": null, "text": ""}', Everything(text="")),
     ],
 )
-def test_other_valid_forms_are_read(text, expected):
+def test_non_canonical_but_valid_json_is_parsed(text, expected):
     assert bytes(type(expected).from_json(text.encode())) == bytes(expected)
 
 
@@ -90,7 +90,7 @@ def test_invalid_json_is_rejected_with_its_path(text, error):
 
 
 @pytest.mark.parametrize("levels", [101, 100_000])
-def test_nesting_is_limited(levels):
+def test_json_nesting_beyond_100_levels_is_rejected(levels):
     assert Everything.from_json('{"inside":' * 100 + "{}" + "}" * 100).to_json().count("inside") == 100
     with pytest.raises(DecodeError, match="nested too deeply"):
         Everything.from_json('{"inside":' * levels + "{}" + "}" * levels)
@@ -123,13 +123,13 @@ def test_value_without_a_json_form_is_rejected_with_its_path(message, error):
     assert str(raised.value).startswith(error)
 
 
-def test_default_values_can_be_included():
+def test_to_dict_can_include_default_values():
     written = Everything(lists=Lists()).to_dict(include_default_values=True)
     assert (written["end"], written["many"], written["number"], written["lists"]["aBool"]) == (0, [], None, [])
     assert Everything.from_dict(written) == Everything(lists=Lists())
 
 
-def test_python_values_are_taken_and_given():
+def test_to_dict_and_from_dict_support_native_python_values():
     message = WellKnown(span=timedelta(seconds=-0.5), some_bytes=b"\xff", any=Any.pack(Scalars(an_int64=1)))
     assert message.to_dict(output_format=betterproto2.OutputFormat.PYTHON) == {
         "span": timedelta(seconds=-0.5),
@@ -140,7 +140,7 @@ def test_python_values_are_taken_and_given():
     assert WellKnown.from_dict({"span": {"nanos": -500_000_000}}).span == message.span
 
 
-def test_helpers_of_times():
+def test_timestamp_and_duration_helpers_convert_exactly_and_check_range():
     assert Duration.from_timedelta(timedelta(seconds=-0.5)) == Duration(0, -500_000_000)
     assert Duration.delta_to_json(Duration(-1, -5).to_timedelta()) == "-1.000000005s"
     assert Timestamp.from_datetime(Timestamp(1, 5).to_datetime()) == Timestamp(1, 5)

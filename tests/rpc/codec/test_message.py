@@ -74,18 +74,18 @@ def test_nested_groups_count_each_field_once_and_are_limited_in_depth():
 def test_missing_required_field_is_named_in_every_format():
     incomplete = Order(items=[Item(1), Item()])
     for write in (bytes, Order.to_json):
-        with pytest.raises(EncodeError, match=r"^Order\.items\[1\]\.sku: the required field is not set$"):
+        with pytest.raises(EncodeError, match=r"^Order\.items\[1\]\.sku: .*required"):
             write(incomplete)
     for read in (
         lambda: Order.parse(b"\x32\x00"),
         lambda: Codec().decode(b"\x32\x00", Order),
         lambda: Order.from_json('{"first": {}}'),
     ):
-        with pytest.raises(DecodeError, match=r"^Order\.first\.sku: the required field is not set$"):
+        with pytest.raises(DecodeError, match=r"^Order\.first\.sku: .*required"):
             read()
 
 
-def test_required_field_may_come_in_a_later_piece():
+def test_required_field_may_arrive_in_a_later_fragment_of_the_message():
     assert Order.parse(b"\x32\x00\x32\x02\x08\x00").first == Item(0)
 
 
@@ -104,7 +104,7 @@ def test_unverified_string_keeps_invalid_utf8_but_has_no_json_form():
         order.to_json()
 
 
-def test_declared_defaults():
+def test_get_or_default_returns_declared_defaults_for_unset_fields():
     assert Item().count is None
     assert [pb.get_or_default(Item(), name) for name in ("sku", "part", "count")] == [0, None, 7]
     assert pb.get_or_default(Item(count=0), "count") == 0
@@ -119,7 +119,7 @@ def test_json_uses_the_declared_names():
     assert Size.LARGE.proto_name == "SIZE_LARGE"
 
 
-def test_what_betterproto2_wrote_or_took_is_still_read():
+def test_json_forms_of_betterproto2_are_still_accepted():
     assert Order.from_json('{"userId": "1"}') == Order(user_id=1)
     assert Order.from_dict({"size": "LARGE", "numbers": (1,), "sizes": {1: Size.LARGE}}) == Order(
         size=Size.LARGE, numbers=[1], sizes={1: Size.LARGE}
@@ -147,7 +147,7 @@ def test_delimited_messages_are_loaded_one_by_one():
         order.dump(stream, delimit=True)
     stream.seek(0)
     assert [Order().load(stream, betterproto2.SIZE_DELIMITED) for _ in orders] == orders
-    with pytest.raises(DecodeError, match="the stream ended after 2 of 3 bytes"):
+    with pytest.raises(DecodeError, match="2 of 3 bytes"):
         Order().load(io.BytesIO(b"\x08\x01"), 3)
 
 

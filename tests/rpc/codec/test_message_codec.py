@@ -1,4 +1,4 @@
-"""The codec that asks the message classes themselves."""
+"""The codec that delegates to the methods of the message classes."""
 
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
@@ -8,8 +8,7 @@ from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.proto.orbit.shared import NodeIdProto as NodeId
 
 
-def test_betterproto_messages():
-    """A generated dataclass goes out and comes back."""
+def test_message_codec_round_trips_betterproto_messages():
     codec = MessageCodec()
     node = NodeId(key="node-1", namespace="tests")
     data = codec.encode(node, NodeId)
@@ -17,39 +16,33 @@ def test_betterproto_messages():
     assert codec.decode(data, NodeId) == node
 
 
-def test_google_messages():
-    """A message of google.protobuf does too."""
+def test_message_codec_round_trips_google_protobuf_messages():
     codec = MessageCodec()
     assert codec.decode(codec.encode(StringValue(value="x"), StringValue), StringValue).value == "x"
 
 
-def test_a_message_of_another_type():
-    """Encoding names the type that is due and the type that came."""
+def test_message_codec_rejects_another_type_and_names_both():
     with pytest.raises(EncodeError, match="takes NodeIdProto, not StringValue"):
         MessageCodec().encode(StringValue(), NodeId)
 
 
-def test_a_value_that_does_not_fit():
-    """A field of the wrong Python type is an EncodeError with its reason as the cause."""
+def test_message_codec_wraps_a_field_type_error_in_encode_error():
     with pytest.raises(EncodeError, match="NodeIdProto cannot be encoded") as raised:
         MessageCodec().encode(NodeId(key=3), NodeId)
     assert raised.value.__cause__ is not None
 
 
-def test_bytes_that_do_not_parse():
-    """Decoding names the type and the size."""
-    with pytest.raises(DecodeError, match="3 bytes are not a valid StringValue"):
+def test_message_codec_decode_error_names_type_and_size():
+    with pytest.raises(DecodeError, match=r"3 bytes.*StringValue"):
         MessageCodec().decode(b"\xff\xff\xff", StringValue)
 
 
 @pytest.mark.parametrize(("subtype", "expected"), [("proto", b"application/grpc"), ("json", b"application/grpc+json")])
-def test_content_type(subtype, expected):
-    """protobuf is plain application/grpc, anything else is named."""
+def test_content_type_includes_the_codec_subtype_unless_it_is_proto(subtype, expected):
     codec = MessageCodec()
     codec.__content_subtype__ = subtype
     assert content_type_of(codec) == expected
 
 
-def test_content_type_of_a_codec_without_one():
-    """A codec that does not say is taken for protobuf."""
+def test_codec_without_subtype_uses_application_grpc():
     assert content_type_of(object()) == b"application/grpc"

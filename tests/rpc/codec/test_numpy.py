@@ -39,7 +39,7 @@ def assert_same(message, plain):
         ("a_string", "U1", ["a", ""]),
     ],
 )
-def test_scalars_arrays_and_lists_of_scalars(np, field, dtype, values):
+def test_numpy_scalars_and_arrays_encode_like_python_values(np, field, dtype, values):
     array = np.array(values, dtype)
     for scalar, plain in zip(array, values, strict=True):
         assert_same(Scalars(**{field: scalar}), Scalars(**{field: plain}))
@@ -48,11 +48,11 @@ def test_scalars_arrays_and_lists_of_scalars(np, field, dtype, values):
         assert_same(Lists(**{field: list(array[part])}), Lists(**{field: values[part]}))
 
 
-def test_map_keys_and_values(np):
+def test_numpy_map_keys_and_values_encode_like_python_values(np):
     assert_same(Maps(a={np.int64(300): np.float32(1)}), Maps(a={300: 1.0}))
 
 
-def test_values_that_do_not_fit_are_named(np):
+def test_invalid_numpy_value_is_rejected_with_its_field_path(np):
     for message, text in [
         (Lists(an_int32=np.array([1, 2**40])), r"Lists\.an_int32\[1\]: 1099511627776 is out of range"),
         (Lists(an_int32=np.array([0.5])), r"Lists\.an_int32\[0\]: expected an int32"),

@@ -40,8 +40,7 @@ classes = pytest.mark.parametrize("name", CLASSES)
 @classes
 @few
 @given(st.data())
-def test_round_trip(name, data):
-    """Decoding gives what was encoded, encoding gives betterproto2's bytes, and google.protobuf reads them."""
+def test_any_message_round_trips_and_agrees_with_betterproto2_and_google(name, data):
     cls, theirs = getattr(ours, name), getattr(google, name)
     message = data.draw(messages(cls))
     encoded = CODEC.encode(message, cls)
@@ -70,8 +69,7 @@ def test_json_round_trip_through_google(name, data):
 @pytest.mark.slow
 @few
 @given(st.data())
-def test_unpacked(data):
-    """Repeated numbers that the proto wants unpacked have google.protobuf's bytes, not betterproto2's."""
+def test_unpacked_repeated_fields_encode_like_google_protobuf(data):
     message = data.draw(messages(ours.Unpacked))
     encoded = CODEC.encode(message, ours.Unpacked)
     assert encoded == google.Unpacked.FromString(bytes(message)).SerializeToString()
@@ -86,8 +84,9 @@ sign = st.sampled_from([-1, 1])
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(long, st.one_of(part, st.integers(0, 10**9)), sign, sign)
-def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
-    """Every Duration is forwarded unchanged; one that duration.proto does not allow raises where it is used."""
+def test_any_duration_is_forwarded_unchanged_and_invalid_ones_raise_on_use(
+    seconds, nanos, sign_of_seconds, sign_of_nanos
+):
     seconds, nanos = seconds * sign_of_seconds, nanos * sign_of_nanos
     written = google.WellKnown()
     written.span.seconds, written.span.nanos = seconds, nanos
@@ -110,8 +109,7 @@ def test_durations(seconds, nanos, sign_of_seconds, sign_of_nanos):
 @classes
 @few
 @given(st.data())
-def test_accidents(name, data):
-    """Bytes after an accident give what google.protobuf makes of them, or a DecodeError with a reason."""
+def test_mutated_message_decodes_like_google_protobuf_or_raises_decode_error(name, data):
     cls, theirs = getattr(ours, name), getattr(google, name)
     damaged = data.draw(mutations(cls))
     check(damaged, cls, theirs)
@@ -120,8 +118,7 @@ def test_accidents(name, data):
 @classes
 @few
 @given(st.binary(max_size=40))
-def test_noise(name, damaged):
-    """The same for any bytes."""
+def test_random_bytes_decode_like_google_protobuf_or_raise_decode_error(name, damaged):
     check(damaged, getattr(ours, name), getattr(google, name))
 
 

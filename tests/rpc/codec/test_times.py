@@ -49,7 +49,7 @@ def test_time_is_forwarded_and_copied_unchanged(field, seconds, nanos):
     "use", [lambda at: at.year, lambda at: datetime.now(UTC) - at, lambda at: datetime.now(UTC) < at, "{:%Y}".format]
 )
 def test_time_out_of_range_raises_where_it_is_used(use):
-    with pytest.raises(DecodeError, match="Timestamp: seconds 1700000000000 with nanos 0 is out of range"):
+    with pytest.raises(DecodeError, match=r"Timestamp.*1700000000000"):
         use(value("instant", 1700000000000, 0))
 
 

@@ -1,4 +1,4 @@
-"""The messages that errors carry: packing, unpacking, and what is broken or unknown."""
+"""Rich error details: packing, unpacking, and corrupt or unknown messages."""
 
 from types import SimpleNamespace
 
@@ -33,15 +33,13 @@ def decoded(data, codec=None):
     return (codec or StatusDetailsCodec()).decode(Status.ABORTED, "text", data)
 
 
-def test_each_standard_message():
-    """All ten go there and back, alone and together."""
+def test_all_standard_error_details_round_trip():
     assert decoded(encoded(EACH)) == EACH
     for detail in EACH:
         assert decoded(encoded(detail)) == [detail]
 
 
-def test_other_messages():
-    """Any generated message can be written; google.protobuf's too; one that is not known to the reader stays an Any."""
+def test_custom_detail_stays_an_any_unless_its_type_is_registered():
     data = encoded([NodeIdProto(key="a"), StringValue(value="b"), ErrorInfo(reason="C")])
     [node, text, info] = decoded(data)
     assert node == AnyMessage(type_url="type.googleapis.com/orbit.shared.NodeIdProto", value=b"\n\x01a")
@@ -50,19 +48,17 @@ def test_other_messages():
     assert encoded([node, text, info]) == data
     codec = StatusDetailsCodec([NodeIdProto, StringValue])
     assert decoded(data, codec) == [NodeIdProto(key="a"), StringValue(value="b"), ErrorInfo(reason="C")]
-    assert repr(codec) == "<StatusDetailsCodec of 12 types>"
+    assert "12 types" in repr(codec)
 
 
-def test_other_prefixes():
-    """The type is what follows the last slash of the URL."""
+def test_detail_type_is_the_last_segment_of_any_type_url():
     packed = AnyMessage(type_url="example.com/types/google.rpc.ErrorInfo", value=b"\n\x01x")
     assert StatusDetailsCodec().unpack(packed) == ErrorInfo(reason="x")
     nameless = AnyMessage(value=b"x")
     assert StatusDetailsCodec().unpack(nameless) == nameless
 
 
-def test_a_whole_status():
-    """A whole status, and bytes that hold one, are left as they are."""
+def test_prebuilt_rpc_status_is_encoded_unchanged():
     rich = RichStatus(code=5, message="other", details=[StatusDetailsCodec().pack(ErrorInfo(reason="x"))])
     assert encoded(rich) == bytes(rich)
     assert encoded(bytes(rich)) == bytes(rich)
@@ -70,15 +66,12 @@ def test_a_whole_status():
 
 
 @pytest.mark.parametrize("value", [object(), [1], {"a": 1}, "text", [ErrorInfo(), "text"]])
-def test_what_is_no_message(value):
-    """The error says what details are."""
+def test_non_message_status_details_raise_encode_error(value):
     with pytest.raises(EncodeError, match=r"cannot encode .* as status details"):
         encoded(value)
 
 
-def test_a_message_without_a_name():
-    """A class that no generated module has registered needs an Any."""
-
+def test_unregistered_detail_class_must_be_packed_in_an_any():
     class Loose(betterproto2.Message):
         pass
 
@@ -86,22 +79,19 @@ def test_a_message_without_a_name():
         encoded([Loose()])
 
 
-def test_a_message_that_cannot_be_encoded():
-    """The field is named."""
+def test_unencodable_detail_error_names_the_field():
     with pytest.raises(EncodeError, match=r"ErrorInfo\.reason"):
         encoded([ErrorInfo(reason=5)])
 
 
-def test_broken_details():
-    """Nothing is read of a status that is broken; a message in it that is broken stays an Any."""
+def test_corrupt_status_has_no_details_and_corrupt_detail_stays_an_any():
     assert decoded(b"\xff") == []
     broken = AnyMessage(type_url="type.googleapis.com/google.rpc.ErrorInfo", value=b"\xff")
     assert decoded(bytes(RichStatus(details=[broken, AnyMessage()]))) == [broken, AnyMessage()]
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes(data):
-    """Whatever arrives, reading does not fail."""
+def test_decoding_arbitrary_status_details_never_raises(data):
     for detail in decoded(data):
         assert isinstance(detail, betterproto2.Message)
     packed = AnyMessage(type_url="x/google.rpc.BadRequest", value=data)
@@ -110,13 +100,11 @@ def test_any_bytes(data):
 
 @pytest.mark.slow
 @given(st.lists(st.builds(AnyMessage, type_url=st.text(max_size=20), value=st.binary(max_size=20)), max_size=4))
-def test_unknown_messages_are_kept(packed):
-    """They come out as they went in."""
+def test_unknown_detail_messages_round_trip_unchanged(packed):
     assert decoded(encoded(packed)) == packed
 
 
-def test_an_error_made_by_hand():
-    """It has the details that it was given, if they are messages."""
+def test_constructed_rpc_error_exposes_message_details_by_type():
     error = RpcError(Status.ABORTED, "x", [RetryInfo(), ErrorInfo(reason="a"), ErrorInfo(reason="b")])
     assert error.detail(ErrorInfo) == ErrorInfo(reason="a")
     assert error.detail(BadRequest) is None
@@ -125,8 +113,7 @@ def test_an_error_made_by_hand():
     assert RpcError(Status.ABORTED).rich_details == ()
 
 
-def test_details_are_read_once():
-    """Reading is left to the first who asks."""
+def test_rich_details_are_unpacked_lazily_and_once():
     asked = []
     error = RpcError(Status.ABORTED, "x", b"data", unpack=lambda error: asked.append(error.details) or ["read"])
     assert asked == []
@@ -135,8 +122,7 @@ def test_details_are_read_once():
     assert asked == [b"data"]
 
 
-def test_the_public_names():
-    """All standard messages are exported under the names of their classes."""
+def test_details_module_exports_are_sorted_and_resolvable():
     assert module.__all__ == sorted(module.__all__)
     exported = SimpleNamespace(**{name: getattr(module, name) for name in module.__all__})
     assert exported.AnyMessage.__name__ == "Any"

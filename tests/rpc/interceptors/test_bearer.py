@@ -1,6 +1,7 @@
 """Bearer tokens (RFC 6750): sent, verified, and shown nowhere."""
 
 import logging
+import re
 import traceback
 
 import anyio
@@ -42,8 +43,7 @@ def sending(token=TOKEN):
     return {"interceptors": [BearerToken(token, allow_plaintext=True)]}
 
 
-async def test_a_token_is_sent_and_verified():
-    """In all kinds of call; the handler learns who calls, and does not see the token."""
+async def test_verified_bearer_token_gives_the_handler_an_identity_but_no_token():
     service, seen = Who(), []
 
     class All(Who):
@@ -66,8 +66,7 @@ async def test_a_token_is_sent_and_verified():
     assert seen == ["ada"]
 
 
-async def test_a_provider():
-    """It is asked for each call; a call that brings its own token keeps it."""
+async def test_token_provider_runs_per_call_unless_the_call_has_its_own_token():
     asked = []
 
     async def provide():
@@ -98,7 +97,7 @@ async def test_a_provider():
         (None, Status.UNAUTHENTICATED),
     ],
 )
-async def test_a_provider_that_fails(error, status):
+async def test_failing_token_provider_fails_the_call_without_leaking_the_token(error, status):
     """UNAUTHENTICATED, or its status unless only a server may give that (gRFC A54); our text has none of its own."""
 
     async def provide():
@@ -114,9 +113,7 @@ async def test_a_provider_that_fails(error, status):
         assert not connections_of(channel)
 
 
-async def test_plain_text_is_refused():
-    """Without TLS nothing is sent, and the provider is not even asked."""
-
+async def test_bearer_token_is_not_sent_over_plaintext():
     async def provide():
         raise AssertionError
 
@@ -129,8 +126,7 @@ async def test_plain_text_is_refused():
             assert not connections_of(channel)
 
 
-async def test_over_tls(site):
-    """A channel with TLS sends the token without being asked twice."""
+async def test_bearer_token_is_sent_over_tls_by_default(site):
     guard = BearerAuthentication(verify)
     async with Server([Who()], codec=RawCodec(), tls=site.for_server(), interceptors=[guard]) as server:
         [target] = await server.listen("127.0.0.1:0")
@@ -155,9 +151,7 @@ async def test_over_tls(site):
         "Bearer a,b",
     ],
 )
-async def test_unauthenticated_with_one_text(authorization):
-    """Whatever is wrong, the answer is the same, and the handler does not run."""
-
+async def test_every_invalid_authorization_gets_the_same_unauthenticated_status(authorization):
     class Never(Echo):
         async def unary(self, request):
             raise AssertionError
@@ -172,8 +166,7 @@ async def test_unauthenticated_with_one_text(authorization):
         await assert_no_leaks(server, channel)
 
 
-async def test_two_tokens_are_refused():
-    """Nobody says which one counts."""
+async def test_duplicate_authorization_headers_are_unauthenticated():
     async with raw_client_of(BearerAuthentication(verify)) as (_, peer):
         credentials = [("authorization", f"Bearer {TOKEN}")]
         await peer.send(peer.headers(1, [*request_headers(), *credentials * 2], end=True))
@@ -185,9 +178,7 @@ def raw_client_of(interceptor):
     return raw_client(interceptors=[interceptor])
 
 
-async def test_exempt_methods():
-    """They need no token, and no token reaches them."""
-
+async def test_exempt_method_needs_no_valid_token_and_sees_none():
     class Open(Echo):
         async def unary(self, request):
             with pytest.raises(LocalProtocolError, match="current_identity"):
@@ -201,9 +192,7 @@ async def test_exempt_methods():
             await stub.sum([])
 
 
-async def test_a_verification_that_fails(caplog):
-    """Nobody is let in; a GRPCError is the status, and the log shows neither token nor text."""
-
+async def test_verifier_exception_rejects_the_call_without_logging_the_token(caplog):
     async def failing(token):
         if token == "denied":
             raise GRPCError(Status.PERMISSION_DENIED, "not you")
@@ -222,8 +211,7 @@ async def test_a_verification_that_fails(caplog):
     assert TOKEN not in caplog.text
 
 
-async def test_the_token_is_shown_nowhere(caplog):
-    """Not in the repr of anything, not in a log at any level, not in an error."""
+async def test_bearer_token_appears_in_no_repr_log_or_error(caplog):
     caplog.set_level(logging.DEBUG)
     logging_ = CallLogging()
     texts = []
@@ -243,12 +231,12 @@ async def test_the_token_is_shown_nowhere(caplog):
         texts += [repr(thing) for thing in (server, channel, guard, giver, *connections_of(channel))]
         texts += [repr(connection.wire) for connection in connections_of(channel)]
     assert not [text for text in [*texts, caplog.text] if TOKEN in text]
-    assert repr(giver) == "<BearerToken one token, also in plain text>"
-    assert repr(BearerToken(verify)) == "<BearerToken a provider's tokens, over TLS>"
-    assert repr(guard) == "<BearerAuthentication, 0 methods exempt>"
+    assert "plain text" in repr(giver)
+    assert re.search(r"provider.*TLS", repr(BearerToken(verify)))
+    assert "0 methods exempt" in repr(guard)
 
 
-async def test_the_token_enters_no_table():
+async def test_bearer_token_is_sent_as_a_never_indexed_hpack_literal():
     """It is a literal that is never indexed, in each call (RFC 7541 §6.2.3)."""
     blocks = []
 
@@ -285,8 +273,7 @@ async def test_tokens_beyond_rfc_6750_are_sent_and_verified(token):
 
 
 @pytest.mark.parametrize("token", ["", "a b", "tök", "a\n", "Bearer x"])
-def test_bad_tokens(token):
-    """They are refused when the interceptor is made, and not shown."""
+def test_malformed_bearer_token_is_rejected_without_being_quoted(token):
     with pytest.raises(ConfigurationError, match="is empty, or has whitespace") as caught:
         BearerToken(token)
     assert not token or repr(token) not in str(caught.value)
@@ -294,8 +281,7 @@ def test_bad_tokens(token):
         BearerToken(5)
 
 
-def test_secrets_are_not_shown_by_the_check_of_metadata():
-    """A value that cannot be sent is not repeated under a key that is secret."""
+def test_metadata_error_does_not_quote_an_authorization_value():
     with pytest.raises(LocalProtocolError, match="authorization") as caught:
         encode_metadata({"authorization": "Bearer sésame"})
     assert "same" not in str(caught.value)

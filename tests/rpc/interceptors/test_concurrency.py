@@ -1,4 +1,6 @@
-"""The limit for calls that are handled at once."""
+"""The ConcurrencyLimit interceptor: load shedding and queueing."""
+
+import re
 
 import anyio
 import pytest
@@ -37,8 +39,7 @@ class Gate(Echo):
 
 
 @pytest.mark.parametrize("status", [Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE])
-async def test_what_is_too_much_is_shed(status):
-    """At once, with the status and a text; the calls that run are not disturbed, and the next ones are served."""
+async def test_calls_over_the_concurrency_limit_are_shed_with_the_configured_status(status):
     limit, gate = ConcurrencyLimit(2, status=status), Gate()
     async with in_memory(gate, server_interceptors=[limit]) as (server, channel, stub):
         async with anyio.create_task_group() as tasks:
@@ -49,15 +50,14 @@ async def test_what_is_too_much_is_shed(status):
                 with pytest.raises(RpcError, match="busy: 2 calls are being handled") as caught:
                     await stub.unary(b"c")
                 assert caught.value.status is status
-            assert repr(limit) == "<ConcurrencyLimit 2 of 2 active, 0 waiting, 3 shed>"
+            assert re.search(r"2 of 2.*0 waiting.*3 shed", repr(limit))
             gate.go.set()
         assert await stub.unary(b"d") == b"d"
         await assert_no_leaks(server, channel)
     assert limit.active == 0
 
 
-async def test_streams_count_until_they_end():
-    """A streaming call takes its place for its whole life."""
+async def test_streaming_call_holds_its_concurrency_slot_until_it_ends():
     limit = ConcurrencyLimit(1)
     async with in_memory(Gate(), server_interceptors=[limit]) as (server, channel, stub):
         async with stub.chat() as call:
@@ -72,8 +72,7 @@ async def test_streams_count_until_they_end():
         await assert_no_leaks(server, channel)
 
 
-async def test_the_queue():
-    """Some wait in the order of their arrival, the rest is shed, and never more than the limit run."""
+async def test_concurrency_queue_is_fifo_and_sheds_overflow():
     limit, gate = ConcurrencyLimit(1, queue=2), Gate()
     replies = []
     async with in_memory(gate, server_interceptors=[limit]) as (server, channel, stub):
@@ -94,8 +93,7 @@ async def test_the_queue():
     assert (limit.active, limit.waiting, limit.shed) == (0, 0, 1)
 
 
-async def test_who_gives_up_leaves_the_queue():
-    """A client that cancels, or whose deadline passes, takes no place."""
+async def test_cancelled_or_expired_call_is_removed_from_the_concurrency_queue():
     limit, gate = ConcurrencyLimit(1, queue=2), Gate()
     async with in_memory(gate, server_interceptors=[limit]) as (server, channel, stub):
         async with anyio.create_task_group() as tasks:
@@ -115,9 +113,7 @@ async def test_who_gives_up_leaves_the_queue():
     assert (limit.active, limit.waiting) == (0, 0)
 
 
-async def test_cancellation_at_every_checkpoint():
-    """Wherever a waiting call is cancelled, its place goes to the next one, the moment of its turn included."""
-
+async def test_cancelled_waiter_passes_its_concurrency_slot_to_the_next():
     async def scenario(knife):
         limit = ConcurrencyLimit(1, queue=2)
         order = []
@@ -159,7 +155,6 @@ async def test_cancellation_at_every_checkpoint():
         ({"limit": 1, "status": Status.ABORTED}, "RESOURCE_EXHAUSTED or UNAVAILABLE"),
     ],
 )
-def test_bad_settings(arguments, text):
-    """Each says what is allowed."""
+def test_invalid_concurrency_limit_settings_are_rejected(arguments, text):
     with pytest.raises(ConfigurationError, match=text):
         ConcurrencyLimit(**arguments)

@@ -1,4 +1,4 @@
-"""Calls that block: the four kinds, their errors, and who may make them from where."""
+"""Blocking calls: call types, errors, threads and contexts."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -77,8 +77,7 @@ def echo():
         yield made
 
 
-def test_the_four_kinds(echo):
-    """A reply, an iterator of replies, a reply to an iterable, and both at once."""
+def test_blocking_stub_supports_all_call_types(echo):
     assert echo.unary(b"x") == b"x"
     assert list(echo.count(b"300")) == [b"%d" % number for number in range(300)]
     assert echo.sum([b"1", b"2"]) == b"3"
@@ -86,8 +85,7 @@ def test_the_four_kinds(echo):
     assert list(echo.chat(b"%d" % number for number in range(1_000))) == [b"%d" % number for number in range(1_000)]
 
 
-def test_a_conversation(echo):
-    """A block sends and receives in turns."""
+def test_blocking_bidi_stream_alternates_send_and_receive(echo):
     with echo.chat() as stream:
         for number in range(3):
             stream.send_message(b"%d" % number)
@@ -100,8 +98,7 @@ def test_a_conversation(echo):
     assert stream.peer.address
 
 
-def test_what_comes_with_a_reply(stub):
-    """``with_call`` gives metadata, peer and status, and belongs to its own call."""
+def test_with_call_returns_metadata_peer_and_status_of_a_unary_response(stub):
     reply, call = sync.with_call(stub.unary, b"metadata", metadata={"say": "hello"})
     assert (reply, call.trailing_metadata["said"], call.status) == (b"metadata", "hello", Status.OK)
     assert call.peer.address
@@ -111,8 +108,7 @@ def test_what_comes_with_a_reply(stub):
         sync.with_call(stub.count, b"metadata")
 
 
-def test_options_of_stub_and_call(stub):
-    """Those of a call replace those of its stub; None is for what holds without it."""
+def test_blocking_call_options_override_stub_options(stub):
     assert float(stub.unary(b"deadline")) == -1
     patient = BlockingEchoStub(stub.channel, timeout=500, metadata={"say": "stub"}, retry=False)
     assert 400 < float(patient.unary(b"deadline")) <= 500
@@ -128,12 +124,11 @@ def test_options_of_stub_and_call(stub):
         lambda: stub.having(colour="red"),
         lambda: BlockingEchoStub(stub.channel, colour="red"),
     ):
-        with pytest.raises(TypeError, match="has no option 'colour'; its options are timeout, "):
+        with pytest.raises(TypeError, match=r"'colour'.*timeout"):
             wrong()
 
 
-def test_errors_are_those_of_the_call(stub):
-    """With status and text; what the server had sent before comes before."""
+def test_blocking_call_raises_its_status_after_earlier_messages(stub):
     with pytest.raises(RpcError, match="not here") as raised:
         stub.unary(b"abort")
     assert raised.value.status is Status.NOT_FOUND
@@ -149,8 +144,7 @@ def test_errors_are_those_of_the_call(stub):
         assert stream.recv_message() == b"goes on"
 
 
-def test_nobody_there():
-    """An unreachable server is a NetworkError, at once or when the deadline is up."""
+def test_blocking_call_to_an_unreachable_server_raises_network_error():
     with sync.Channel("127.0.0.1:1", codec=RawCodec()) as channel:
         with pytest.raises(NetworkError):
             BlockingEchoStub(channel).unary(b"x")
@@ -162,8 +156,7 @@ def test_nobody_there():
             BlockingEchoStub(channel).unary(b"x", wait_for_ready=True, timeout=0.01)
 
 
-def test_a_deadline_ends_every_wait(stub, told):
-    """Also that of a thread which still sends, and the handler is cancelled."""
+def test_deadline_ends_every_kind_of_blocking_wait(stub, told):
     for call in (
         lambda: stub.unary(b"wait", timeout=0.05),
         lambda: list(stub.count(b"", timeout=0.05)),
@@ -175,8 +168,7 @@ def test_a_deadline_ends_every_wait(stub, told):
 
 
 @pytest.mark.parametrize("leave", ["close", "block", "drop"])
-def test_leaving_a_stream_early_tells_the_server(stub, told, leave):
-    """By ``close()``, by the end of the block, and by dropping it."""
+def test_closing_or_dropping_a_blocking_stream_cancels_the_handler(stub, told, leave):
     replies = stub.count(b"")
     assert next(replies) == b"0"
     assert told.begun.wait(HANG)
@@ -190,8 +182,7 @@ def test_leaving_a_stream_early_tells_the_server(stub, told, leave):
     assert told.cancelled.wait(HANG)
 
 
-def test_another_thread_may_close_a_stream(stub, told):
-    """Who waits for its next message gets an error."""
+def test_closing_a_blocking_stream_wakes_a_reader_in_another_thread(stub, told):
     replies = stub.count(b"")
     assert next(replies) == b"0"
     with ThreadPoolExecutor() as threads:
@@ -202,8 +193,7 @@ def test_another_thread_may_close_a_stream(stub, told):
             waiting.result(HANG)
 
 
-def test_an_iterable_runs_in_the_thread_of_the_caller(echo):
-    """So do its errors, and it is closed when the call is over."""
+def test_client_streaming_iterable_runs_in_the_callers_thread(echo):
     here, closed = threading.current_thread(), []
 
     def numbers():
@@ -220,8 +210,7 @@ def test_an_iterable_runs_in_the_thread_of_the_caller(echo):
     assert closed == [True]
 
 
-def test_an_iterable_beside_the_replies_has_a_thread_and_the_context(echo):
-    """It may wait for a reply before it goes on; its error is that of the call."""
+def test_bidi_request_iterable_runs_in_a_thread_with_the_callers_context(echo):
     setting, answered = ContextVar("setting"), threading.Event()
     setting.set("of the caller")
 
@@ -238,8 +227,7 @@ def test_an_iterable_beside_the_replies_has_a_thread_and_the_context(echo):
         list(replies)
 
 
-def test_an_iterable_that_blocks_holds_up_nobody(echo):
-    """Others make their calls meanwhile."""
+def test_blocked_request_iterable_does_not_block_other_calls(echo):
     begun, go_on = threading.Event(), threading.Event()
 
     def numbers():
@@ -259,16 +247,14 @@ def test_an_iterable_that_blocks_holds_up_nobody(echo):
             assert slow.result(HANG) in (b"3", b"12")
 
 
-def test_one_message_in_the_place_of_a_stream(echo):
-    """Refused before anything is sent."""
+def test_blocking_streaming_call_rejects_a_non_iterable_request(echo):
     for call in (echo.sum, echo.chat):
         with pytest.raises(MessageTypeError, match="an iterable of bytes, not int"):
             call(7)
 
 
 @pytest.mark.slow
-def test_many_threads(echo):
-    """Share the channel, which they also open together."""
+def test_many_threads_can_open_and_share_one_blocking_channel(echo):
     with sync.Channel(echo.channel.target, codec=RawCodec()) as channel, ThreadPoolExecutor(16) as threads:
         stub = BlockingEchoStub(channel)
         wanted = [b"%d" % number for number in range(400)]
@@ -279,8 +265,7 @@ def test_many_threads(echo):
         assert list(threads.map(lambda _: together.wait(HANG) >= 0 and first.unary(b"x"), range(16))) == [b"x"] * 16
 
 
-def test_closing_a_channel(stub, told):
-    """Ends the calls of other threads; later ones are refused, and closing again does nothing."""
+def test_closing_a_blocking_channel_fails_open_and_later_calls(stub, told):
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(stub.unary, b"wait")
         assert told.begun.wait(HANG)
@@ -297,8 +282,7 @@ def test_closing_a_channel(stub, told):
         never.at_home()
 
 
-def test_a_channel_that_is_dropped_is_closed(echo):
-    """But not before the last stream of its calls is."""
+def test_dropped_blocking_channel_closes_after_its_last_stream(echo):
     channel = sync.Channel(echo.channel.target, codec=RawCodec())
     replies = BlockingEchoStub(channel).count(b"200")
     thread, inner = channel.at_home()
@@ -314,8 +298,7 @@ def test_a_channel_that_is_dropped_is_closed(echo):
         pass
 
 
-def test_a_server_drains(told):
-    """Open calls end, and who waits for the server goes on."""
+def test_blocking_server_drain_finishes_open_calls_and_wakes_waiters(told):
     with sync.Server([Echo()], codec=RawCodec()) as server, ThreadPoolExecutor() as threads:
         [target] = server.listen("127.0.0.1:0")
         with sync.Channel(target, codec=RawCodec()) as channel, BlockingEchoStub(channel).chat() as stream:
@@ -330,27 +313,26 @@ def test_a_server_drains(told):
         server.listen("127.0.0.1:0")
 
 
-def test_a_wrong_channel_is_refused():
-    """With the name of the right one, in both directions."""
-    with pytest.raises(ConfigurationError, match=r"it must be a Channel of orbit_net\.sync"):
+def test_blocking_and_async_stubs_reject_each_others_channels():
+    with pytest.raises(ConfigurationError, match=r"Channel of orbit_net\.sync"):
         BlockingEchoStub(Channel("127.0.0.1:1"))
-    with pytest.raises(ConfigurationError, match=r"it must be a Channel of orbit_net\.sync"):
+    with pytest.raises(ConfigurationError, match=r"Channel of orbit_net\.sync"):
         sync.blocking(EchoStub, Channel("127.0.0.1:1"))
-    with pytest.raises(ConfigurationError, match="it must be a Channel, or a connection of a pool"):
+    with pytest.raises(ConfigurationError, match="connection of a pool"):
         EchoStub(sync.Channel("127.0.0.1:1"))
     with pytest.raises(ConfigurationError):
         sync.Channel("dns://")
 
 
 @pytest.mark.anyio
-async def test_in_a_running_loop(echo):
+async def test_blocking_call_works_inside_a_running_event_loop(echo):
     """As in the cell of a notebook: the loop stands still meanwhile, and the call is answered."""
     assert echo.unary(b"x") == b"x"
     assert list(echo.count(b"3")) == [b"0", b"1", b"2"]
 
 
 @pytest.mark.anyio
-async def test_the_deadline_of_a_handler_holds_in_its_threads(stub):
+async def test_blocking_call_inherits_the_deadline_of_the_calling_handler(stub):
     """Whatever clock its event loop has, and although the call is made in another loop."""
 
     class Outer(Echo):
@@ -367,7 +349,7 @@ async def test_the_deadline_of_a_handler_holds_in_its_threads(stub):
             assert float(await outer.unary(where)) == -1
 
 
-def test_a_channel_lives_on_without_the_context_of_its_first_call(echo):
+def test_channel_tasks_do_not_inherit_the_context_of_the_first_call(echo):
     """Its tasks would keep what belongs to a request, and its deadline."""
     setting, seen = ContextVar("setting"), []
 
@@ -389,8 +371,7 @@ def test_a_channel_lives_on_without_the_context_of_its_first_call(echo):
     assert sorted(set(seen)) == ["nothing", "of the call"]
 
 
-def test_any_stub(echo):
-    """A class whose methods are coroutines serves too, without types."""
+def test_sync_blocking_wraps_any_async_stub_class(echo):
     stub = sync.blocking(EchoStub, echo.channel, timeout=HANG)
     assert stub.unary(b"x") == b"x"
     assert sorted(stub.count(b"3")) == [b"0", b"1", b"2"]

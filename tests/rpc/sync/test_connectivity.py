@@ -7,7 +7,7 @@ from orbit_net.client import Connectivity
 from support.blocking import serving
 
 
-def test_waits_return_the_new_state():
+def test_blocking_wait_for_state_change_returns_the_current_state():
     with serving() as stub:
         channel = stub.channel
         assert channel.wait_for_state_change(Connectivity.IDLE, 0) is Connectivity.IDLE

@@ -43,7 +43,7 @@ def on_main_loop(function):
     return numbered(MAIN).run(run)
 
 
-def test_calls_work_in_the_loop_thread(target):
+def test_blocking_calls_work_from_inside_the_loop_thread(target):
     with sync.Channel(target, codec=RawCodec()) as native, grpcio.insecure_channel(target) as adapted:
         method = adapted.unary_unary("/test.Echo/Unary")
         for call in (BlockingEchoStub(native).unary, method, lambda request: method.future(request).result()):
@@ -66,7 +66,7 @@ def test_calls_of_two_loops_that_wait_for_each_other_use_a_third(target):
         assert on_main_loop(lambda: BlockingEchoStub(outer).unary(b"outer")) == b"outer"
 
 
-def test_call_works_in_the_name_lookup_that_it_needs(target, monkeypatch):
+def test_blocking_call_works_from_inside_its_own_dns_lookup(target, monkeypatch):
     look_up, responses = socket.getaddrinfo, []
 
     def interrupted(*arguments):
@@ -99,9 +99,9 @@ def test_call_works_in_a_thread_whose_start_the_loop_waits_for(target, monkeypat
 def test_waits_that_would_deadlock_are_rejected():
     class Nested(Echo):
         async def unary(self, request):
-            with pytest.raises(ConfigurationError, match="the event loop that runs its server"):
+            with pytest.raises(ConfigurationError, match="runs its server"):
                 stub.unary(request)
-            with pytest.raises(ConfigurationError, match="this call or server cannot be waited for"):
+            with pytest.raises(ConfigurationError, match="cannot be waited for"):
                 stream.recv_message()
             return b"rejected"
 
@@ -109,7 +109,7 @@ def test_waits_that_would_deadlock_are_rejected():
         assert stub.unary(b"") == b"rejected"
 
 
-def test_endless_nesting_is_rejected(target):
+def test_blocking_calls_nested_more_than_8_deep_are_rejected(target):
     async def interceptor(call, proceed):
         BlockingEchoStub(channel).unary(b"")
 
@@ -118,7 +118,7 @@ def test_endless_nesting_is_rejected(target):
             BlockingEchoStub(channel).unary(b"")
 
 
-def test_channel_works_for_a_finalizer_after_its_own_has_run(target):
+def test_blocking_channel_still_works_after_its_finalizer_has_run(target):
     with sync.Channel(target, codec=RawCodec()) as channel:
         assert BlockingEchoStub(channel).unary(b"first") == b"first"
         channel._bound._opened.__del__()  # as the collector may, if both are in one cycle

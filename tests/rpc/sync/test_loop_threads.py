@@ -30,7 +30,7 @@ def test_executor_runs_the_job_itself_when_no_thread_can_start():
         _Executor(start, set(), int).submit(divmod, 1, 0).result(0)
 
 
-def test_loop_does_not_wait_for_a_handler_that_the_caller_holds():
+def test_loop_does_not_block_on_a_log_handler_locked_by_the_caller():
     records, handler, logger = SimpleQueue(), logging.Handler(), logging.getLogger("orbit_net.client")
     handler.emit = records.put
 

@@ -1,4 +1,4 @@
-"""Signals, forks and the end of a program, each in a process of its own: who blocks there is never left alone."""
+"""Blocking calls under signals, forks and interpreter exit, each in a subprocess."""
 
 import os
 
@@ -144,8 +144,7 @@ with serving(Counted()) as stub:
     assert run(program) == ["200", "0"]
 
 
-def test_a_program_that_closes_nothing_ends():
-    """Its channels say goodbye to their servers, a daemon that waits is not heard of, and nothing is printed."""
+def test_program_exits_silently_with_blocking_channels_left_open():
     program = """
 server = sync.Server([Slow()], codec=RawCodec())
 [target] = server.listen("127.0.0.1:0")
@@ -158,8 +157,7 @@ print(next(replies).decode(), Slow.begun.wait(50))
     assert run(program) == ["first", "True"]
 
 
-def test_a_thread_that_is_no_daemon_makes_its_calls_to_the_end():
-    """The loop ends after the last of them."""
+def test_non_daemon_thread_can_call_after_the_main_thread_exits():
     program = """
 server = sync.Server([Echo()], codec=RawCodec())
 [target] = server.listen("127.0.0.1:0")
@@ -173,7 +171,7 @@ threading.Thread(target=work).start()
     assert run(program) == ["answered"] * 10
 
 
-def test_a_call_after_the_end_is_refused():
+def test_blocking_call_after_the_last_atexit_hook_is_rejected():
     """A finalizer that runs after the last atexit hook gets an error: threads no longer run then."""
     program = """
 class Late:
@@ -192,8 +190,7 @@ sys.last_value.stub.unary(b"x")
     assert run(program) == ["there-is-no-event-loop-for-a-blocking-call:-the-program-is-exiting"]
 
 
-def test_a_loop_that_fails_is_replaced():
-    """Who waits for it is told why, and the next call begins another one."""
+def test_crashed_loop_thread_fails_its_callers_and_is_replaced():
     program = """
 def fail():
     raise SystemExit("out of order")
@@ -214,8 +211,7 @@ with serving() as stub:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
-def test_a_forked_process_begins_anew():
-    """Its channel connects again, the call of its parent is refused there, and goes on here."""
+def test_forked_child_reconnects_and_cannot_use_the_parents_call():
     program = """
 with serving(Slow()) as stub:
     replies = stub.count(b"")
@@ -241,8 +237,7 @@ with serving(Slow()) as stub:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
-def test_a_wait_that_is_forked_ends():
-    """A handler of signals forks while the main thread waits: the call is the parent's, and the child is told."""
+def test_fork_during_a_blocking_call_raises_only_in_the_child():
     program = """
 signal.signal(signal.SIGUSR1, lambda *_: children.append(os.fork()))
 children = []

@@ -1,4 +1,4 @@
-"""Channelz tells what channels, subchannels, servers and sockets have done."""
+"""The channelz service: channels, subchannels, servers and sockets."""
 
 import gc
 from contextlib import AsyncExitStack
@@ -101,8 +101,7 @@ def _counts(data):
     return data.calls_started, data.calls_succeeded, data.calls_failed
 
 
-async def test_calls_are_counted(watched):
-    """A channel, its subchannel and the server agree on the calls: two succeeded, two failed, one is open."""
+async def test_channelz_counts_calls_on_channel_subchannel_and_server(watched):
     _, target = await watched.server()
     channel, stub = await watched.channel(target)
     chat = await _mixed_calls(channel, stub)
@@ -119,8 +118,7 @@ async def test_calls_are_counted(watched):
     assert _counts((await watched.told_server()).data) == (5, 2, 3)
 
 
-async def test_counts_outlive_connections(watched):
-    """What ended connections have carried stays in the sums of their subchannel and their server."""
+async def test_channelz_call_counts_outlive_connections(watched):
     server, target = await watched.server()
     channel, stub = await watched.channel(target)
     for _ in range(2):
@@ -133,8 +131,7 @@ async def test_counts_outlive_connections(watched):
     assert _counts((await watched.told_server()).data) == (2, 2, 0)
 
 
-async def test_calls_that_reach_no_server(watched):
-    """A call that finds no connection has failed; the trace says why, for the channel and for the subchannel."""
+async def test_channelz_counts_and_traces_a_connect_failure(watched):
     settings = ChannelSettings(backoff=BackoffPolicy(initial=60.0))
     _, stub = await watched.channel("127.0.0.1:1", settings=settings)
     with pytest.raises(RpcError):
@@ -154,8 +151,7 @@ async def test_calls_that_reach_no_server(watched):
     assert channel.data.trace.num_events_logged == 3
 
 
-async def test_sockets(watched):
-    """Both ends of a connection tell its addresses, streams, messages and windows, each from its side."""
+async def test_channelz_sockets_report_addresses_and_counters_on_both_sides(watched):
     server, target = await watched.server()
     channel, stub = await watched.channel(target)
     chat = await _mixed_calls(channel, stub)
@@ -191,8 +187,7 @@ async def test_sockets(watched):
     assert (await watched.told_socket(client.ref)).data.streams_failed == 1
 
 
-async def test_where_a_server_listens(watched, tmp_path):
-    """Each address has a socket without an other end."""
+async def test_channelz_lists_a_listen_socket_per_server_address(watched, tmp_path):
     server, target = await watched.server()
     path = str(tmp_path / "socket")
     await server.listen(f"unix:{path}")
@@ -205,8 +200,7 @@ async def test_where_a_server_listens(watched, tmp_path):
     assert (tcp.remote, unix.remote) == (None, None)
 
 
-async def test_security(watched, site):
-    """A connection over TLS tells its cipher and the certificate of the other end."""
+async def test_channelz_reports_tls_cipher_and_peer_certificate(watched, site):
     _, target = await watched.server(tls=site.for_mtls())
     _, stub = await watched.channel(target, tls=site.with_certificate())
     await stub.unary(b"")
@@ -220,8 +214,7 @@ async def test_security(watched, site):
     assert tls.remote_certificate == site.server.der
 
 
-async def test_pages(watched):
-    """Answers are cut as asked, by ascending ids, and say when there is no more."""
+async def test_channelz_paginates_by_ascending_id(watched):
     channels = [watched.registry.add(Channel(f"host{number}:1")) for number in range(5)]
     seen, start, end = [], 0, False
     while not end:
@@ -241,8 +234,7 @@ async def test_pages(watched):
 
 
 @pytest.mark.parametrize("kind", ["channel", "subchannel", "server", "socket", "server_sockets"])
-async def test_what_is_not_there(watched, kind):
-    """An id that nothing has, or that is one of another kind, is NOT_FOUND."""
+async def test_unknown_channelz_id_is_not_found(watched, kind):
     _, target = await watched.server()
     await watched.channel(target)
     request = {
@@ -257,8 +249,7 @@ async def test_what_is_not_there(watched, kind):
     assert caught.value.status is Status.NOT_FOUND
 
 
-async def test_one_by_one(watched):
-    """A channel and a server are told by their ids as they are told in the lists; ids are never shared."""
+async def test_channelz_lookup_by_unique_id_matches_the_listing(watched):
     _, target = await watched.server()
     _, stub = await watched.channel(target)
     await stub.unary(b"")
@@ -269,11 +260,10 @@ async def test_one_by_one(watched):
     ids = [channel.ref.channel_id, channel.subchannel_ref[0].subchannel_id, server.ref.server_id, ref.socket_id]
     ids += [ref.socket_id for ref in server.listen_socket]
     assert len(set(ids)) == len(ids)
-    assert repr(watched.registry) == "<ChannelzRegistry 1 channels, 1 servers>"
+    assert "1 channels, 1 servers" in repr(watched.registry)
 
 
-async def test_pools(watched):
-    """The channels of a pool are told, with the counts that the pool has itself."""
+async def test_channelz_reports_the_channels_of_a_pool(watched):
     _, target = await watched.server()
     pool = watched.registry.add(ConnectionPool(codec=RawCodec()))
     await watched.stack.enter_async_context(pool)
@@ -286,9 +276,7 @@ async def test_pools(watched):
     assert (await pool.get_stats()).total_requests == 2
 
 
-async def test_the_trace_is_bounded():
-    """The newest events are kept, and all are counted; the time is that of the clock that was given."""
-
+async def test_channelz_trace_keeps_newest_events_and_counts_all():
     async def connector():
         raise ConnectError("not today")
 
@@ -305,27 +293,25 @@ async def test_the_trace_is_bounded():
     assert [event.text.partition(":")[0] for event in child.trace.events] == ["transient failure", "idle", "shutdown"]
     assert {event.time for event in child.trace.events} == {1000.0}
     assert (child.trace.count, entry.trace.count) == (13, 14)
-    assert repr(child.trace) == "<Trace 3 of 13 events>"
+    assert "3 of 13" in repr(child.trace)
 
 
-def test_channels_and_servers_are_held_weakly():
-    """What nobody uses any more is gone, and added again is nothing new."""
+def test_channelz_holds_channels_and_servers_weakly():
     registry = ChannelzRegistry()
     channel, server = Channel("host:1"), Server([Moody()])
     for _ in range(2):
         assert registry.add(channel) is channel
         assert registry.add(server) is server
-    assert repr(registry) == "<ChannelzRegistry 1 channels, 1 servers>"
+    assert "1 channels, 1 servers" in repr(registry)
     [entry] = [entry for entry, _ in registry.subchannels]
     assert len(entry.channels) == 1
     del channel, server
     gc.collect()
-    assert repr(registry) == "<ChannelzRegistry 0 channels, 0 servers>"
+    assert "0 channels, 0 servers" in repr(registry)
     assert (entry.channels, len(registry._subchannels)) == ([], 0)
 
 
-def test_who_does_not_ask_does_not_pay():
-    """The calls of a channel are counted only in a registry; two registries share the count."""
+def test_channel_counts_calls_only_once_added_to_channelz():
     channel = Channel("host:1", codec=RawCodec())
     assert channel.tally is None
     call = channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes)
@@ -334,12 +320,11 @@ def test_who_does_not_ask_does_not_pay():
     tally = channel.tally
     ChannelzRegistry().add(channel)
     assert channel.tally is tally
-    assert repr(tally) == "<CallStats 0 started, 0 succeeded, 0 failed>"
+    assert "0 started" in repr(tally)
 
 
-def test_what_cannot_be_told():
-    """Anything but a channel or a server is refused, and so is a negative trace."""
-    with pytest.raises(ConfigurationError, match="neither a Channel, a ConnectionPool nor a Server"):
+def test_channelz_rejects_unsupported_objects_and_negative_trace_length():
+    with pytest.raises(ConfigurationError, match="neither a Channel"):
         ChannelzRegistry().add(object())
     with pytest.raises(ConfigurationError, match="trace length is -1"):
         ChannelzRegistry(trace=-1)

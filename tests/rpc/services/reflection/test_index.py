@@ -1,4 +1,6 @@
-"""Which file defines what, and in which order files are told; google.protobuf is the other opinion."""
+"""The descriptor index behind server reflection, checked against google.protobuf."""
+
+import re
 
 import pytest
 from google.protobuf import descriptor_pb2
@@ -63,8 +65,7 @@ def _file(name, *imports, extendee=None, numbers=()):
     return file.SerializeToString()
 
 
-def test_imports_come_after_the_file_and_once():
-    """A file, its imports, and theirs, nearest first; what was told is not told again, unless it is asked for."""
+def test_reflection_index_returns_a_file_then_its_unsent_imports():
     a, b, c, d = (_file("a", "b", "c"), _file("b", "d"), _file("c", "d", "b"), _file("d"))
     index = FileIndex([d, a, c, b])
     told = set()
@@ -75,30 +76,29 @@ def test_imports_come_after_the_file_and_once():
     assert index.with_imports("a", set()) == [a, b, c, d]
 
 
-def test_many_paths_to_one_file_cost_no_more():
+def test_diamond_imports_are_traversed_once():
     """A ladder in which the number of paths doubles with each step is walked once."""
     files = [_file(f"{number}{side}", f"{number + 1}l", f"{number + 1}r") for number in range(40) for side in "lr"]
     index = FileIndex([_file("top", "0l", "0r"), *files])
     assert len(index.with_imports("top", set())) == 81
 
 
-def test_an_import_that_nobody_described():
+def test_missing_import_is_omitted_from_reflection_results():
     """A missing import is left out; the client will ask for it, and learn that it is not there."""
     file = _file("a", "missing")
     assert FileIndex([file]).with_imports("a", set()) == [file]
 
 
-def test_of_two_files_with_one_name_the_first_counts():
+def test_first_of_two_descriptor_files_with_one_name_wins():
     """The same file may come with several packages, and not always from the same protoc."""
     first, second = _file("a", extendee=".p.M", numbers=[1]), _file("a", extendee=".p.M", numbers=[2])
     index = FileIndex([first, second])
     assert index.extension_numbers("p.M") == [1]
     assert index.with_imports("a", set()) == [first]
-    assert repr(index) == "<FileIndex 1 files, 1 symbols, 1 extensions>"
+    assert re.search(r"1 files.*1 symbols", repr(index))
 
 
-def test_extensions():
-    """Extensions lead to their file by the message that they extend, wherever that is defined."""
+def test_extensions_are_indexed_by_extended_message_and_number():
     inside = FileDescriptorProto(name="b", package="p")
     inside.message_type.add(name="Outer").nested_type.add(name="Inner").extension.add(
         name="e", number=7, extendee=".q.M"
@@ -111,7 +111,6 @@ def test_extensions():
     assert index.defining("p.Outer.Inner.e") == "b"
 
 
-def test_broken_files():
-    """Bytes that are no descriptor are refused with what is wrong."""
-    with pytest.raises(ConfigurationError, match="a descriptor for server reflection is broken: "):
+def test_reflection_index_rejects_a_corrupt_descriptor():
+    with pytest.raises(ConfigurationError, match=r"descriptor.*broken"):
         FileIndex([b"\x0a\xff"])

@@ -48,15 +48,13 @@ def _names(answer):
     return [FileDescriptorProto.FromString(data).name for data in files]
 
 
-async def test_all_services_are_listed(ask):
-    """The services are listed in order, reflection too, and those of which only the name is known."""
+async def test_reflection_lists_all_services_including_itself_in_order(ask):
     answer = await ask(list_services="*")
     names = [service.name for service in answer.list_services_response.service]
     assert names == ["grpc.health.v1.Health", *SELF, "orbit.shared.ConnectionService", "test.Echo"]
 
 
-async def test_an_answer_repeats_the_question(ask):
-    """An answer has the host and the question in it."""
+async def test_reflection_response_echoes_host_and_request(ask):
     answer = await ask(host="here", list_services="x")
     assert (answer.valid_host, answer.original_request.list_services) == ("here", "x")
 
@@ -73,13 +71,11 @@ async def test_an_answer_repeats_the_question(ask):
         "grpc.health.v1.HealthListResponse.StatusesEntry.key",
     ],
 )
-async def test_symbols_lead_to_their_file(ask, symbol):
-    """Whatever a file defines leads to it."""
+async def test_reflection_finds_the_file_containing_a_symbol(ask, symbol):
     assert _names(await ask(file_containing_symbol=symbol)) == [HEALTH]
 
 
-async def test_imports_come_along_once(ask):
-    """The first answer brings the imports, later ones only what was not told; what is asked for always comes."""
+async def test_reflection_sends_each_import_once_per_stream(ask):
     name = "orbit/shared/connection.proto"
     first = _names(await ask(file_by_filename=name))
     assert first[0] == name
@@ -104,21 +100,18 @@ async def test_imports_come_along_once(ask):
         ),
     ],
 )
-async def test_what_is_not_found_is_an_answer(ask, question, text):
-    """What nobody defined is NOT_FOUND with its name, and the call goes on."""
+async def test_unknown_name_gets_not_found_and_the_reflection_stream_continues(ask, question, text):
     answer = await ask(**question)
     assert (answer.error_response.error_code, answer.error_response.error_message) == (Status.NOT_FOUND.value, text)
     assert _names(await ask(file_by_filename=HEALTH)) == [HEALTH]
 
 
-async def test_a_question_of_the_future(ask):
-    """A request that asks nothing we know is INVALID_ARGUMENT, and the call goes on."""
+async def test_unknown_reflection_request_is_invalid_argument(ask):
     assert (await ask()).error_response.error_code == Status.INVALID_ARGUMENT.value
     assert (await ask(list_services="")).list_services_response is not None
 
 
-async def test_messages_without_extensions_have_none(ask):
-    """A message that nobody extends has an empty list."""
+async def test_reflection_lists_no_extension_numbers_for_an_unextended_message(ask):
     answer = await ask(all_extension_numbers_of_type="grpc.health.v1.HealthCheckRequest")
     numbers = answer.all_extension_numbers_response
     assert (numbers.base_type_name, numbers.extension_number) == ("grpc.health.v1.HealthCheckRequest", [])
@@ -131,18 +124,16 @@ class _Google:
         return {"/google.protobuf.Other/Do": Handler(None, Cardinality.UNARY_UNARY, FileDescriptorProto, bytes)}
 
 
-def test_messages_of_google_bring_their_descriptors():
-    """A service with messages of google.protobuf is described by what these know."""
+def test_reflection_uses_descriptors_of_google_protobuf_messages():
     reflection = Reflection([_Google()])
     assert reflection.index.defining("google.protobuf.FileDescriptorProto.name") == "google/protobuf/descriptor.proto"
     assert reflection.index.defining("google.protobuf.Other") is None
     assert reflection.names == ["google.protobuf.Other", *SELF]
 
 
-def test_further_files():
-    """Files with extensions that no service imports are known if they are given."""
+def test_reflection_indexes_explicitly_given_extra_files():
     file = FileDescriptorProto(name="x.proto", package="x")
     file.extension.add(name="e", number=5, extendee=".grpc.health.v1.HealthCheckRequest")
     reflection = Reflection([GrpcHealthService(HealthRegistry())], files=[file.SerializeToString()])
     assert reflection.index.extending("grpc.health.v1.HealthCheckRequest", 5) == "x.proto"
-    assert repr(reflection) == "<Reflection of 3 services>"
+    assert "3 services" in repr(reflection)

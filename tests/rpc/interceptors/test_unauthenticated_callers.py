@@ -1,4 +1,4 @@
-"""What a caller without a token can do on a server: use up no place, and learn nothing of its methods."""
+"""Unauthenticated callers can neither hold concurrency slots nor discover hidden methods."""
 
 import re
 from pathlib import Path
@@ -24,8 +24,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 @pytest.mark.once
 @pytest.mark.parametrize("page", ["interceptors", "grpc/interceptors.md"])
-def test_the_documented_order(page):
-    """Wherever both are named in a list, the authentication comes first."""
+def test_docs_list_authentication_before_the_concurrency_limit(page):
     text = orbit_net.interceptors.__doc__ if page == "interceptors" else (DOCS / page).read_text("utf-8")
     lists = [
         one for one in re.findall(r"interceptors=\[.*?\]|in this order.*", text, re.DOTALL) if "ConcurrencyLimit" in one
@@ -35,7 +34,7 @@ def test_the_documented_order(page):
 
 
 @pytest.mark.parametrize("documented", [True, False])
-async def test_strangers_use_up_no_place(documented):
+async def test_authenticating_first_keeps_bad_tokens_out_of_concurrency_slots(documented):
     """However many wait to be refused, whoever has a token is served; with the other order nobody would be."""
     go, asked = anyio.Event(), []
 
@@ -114,8 +113,7 @@ PATHS = ["/test.Other/Unary", "/x", "/test.Echo/Unary", "/test.Echo/Count", "/te
 @pytest.mark.parametrize("headers", ["at-once", "first-request", "first-reply"])
 @pytest.mark.parametrize("asked", REQUESTS)
 @pytest.mark.usefixtures("virtual_time")
-async def test_methods_are_not_told_apart(asked, headers):
-    """Without a token, a method that is not there is answered as one that is, of each kind of call, frame by frame."""
+async def test_hidden_methods_look_like_unknown_ones_without_a_token(asked, headers):
     settings = ServerSettings(hide_methods=True, response_headers=headers)
     seen = []
     for path in ("/test.Echo/Nothing", *PATHS):
@@ -141,8 +139,7 @@ class Part(Echo):
         (False, "stranger", Status.UNIMPLEMENTED),
     ],
 )
-async def test_whoever_has_a_token_is_told(hidden, token, status):
-    """The method is UNIMPLEMENTED then; and for everybody where nothing is hidden."""
+async def test_hide_methods_reveals_unimplemented_only_to_authenticated_callers(hidden, token, status):
     order = [BearerAuthentication(verify)]
     async with in_memory(Part(), settings=ServerSettings(hide_methods=hidden), server_interceptors=order) as (
         _,

@@ -1,4 +1,4 @@
-"""Interceptors of whatever makes calls by itself: pools, links, Raft's transport, the sender of transactions."""
+"""Client interceptors on pools, actor links, the Raft transport and the transaction sender."""
 
 import logging
 
@@ -42,8 +42,7 @@ def errors(caplog):
     return [record for record in caplog.records if record.levelno == logging.ERROR and record.exc_info]
 
 
-async def test_a_pool():
-    """Each call of each of its connections passes, and what an interceptor raises is the caller's."""
+async def test_pool_interceptors_run_on_every_endpoint_and_errors_reach_the_caller():
     counts, sick = {}, Sick()
     async with Server([Echo()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
         network = MemoryNetwork(tasks)
@@ -60,8 +59,7 @@ async def test_a_pool():
         await network.close()
 
 
-async def test_links(caplog):
-    """One that raises keeps invocations from being sent, and the node is there as before."""
+async def test_actor_link_recovers_after_its_interceptor_stops_failing(caplog):
     sick = Sick()
     async with virtual_time(), cluster("n1", "n2", settings=FAST, interceptors=[sick]) as ([one, two], _):
         [key] = owned_by(two)
@@ -76,8 +74,7 @@ async def test_links(caplog):
 
 
 @pytest.mark.slow
-async def test_a_raft_transport(caplog):
-    """One that raises has the other node look away, and nothing else; the log says so once."""
+async def test_raft_transport_logs_a_failing_interceptor_once_and_recovers(caplog):
     sick = Sick()
     here, there = NodeId("a"), NodeId("b")
     other = RaftConsensus(there, [here, there])
@@ -92,8 +89,7 @@ async def test_a_raft_transport(caplog):
         assert sick.passed[0] == "/orbit.consensus.RaftConsensus/Exchange"
 
 
-async def test_a_sender_of_transactions():
-    """One that raises is a failure of each target of a broadcast, which never raises."""
+async def test_failing_interceptor_marks_transaction_broadcast_targets_as_failed():
     sick = Sick()
     actor = AddressableReference("Account", StringKey("1"))
     node = TransactionNode(NodeId("n1"), StaticNodeResolver([]))
@@ -120,7 +116,6 @@ async def test_a_sender_of_transactions():
     ],
 )
 @pytest.mark.parametrize("options", [{"interceptors": ["x"]}, {"interceptors": "x"}, {"tls": "x"}], ids=str)
-def test_what_is_none_is_refused_at_once(make, options):
-    """Where it is given, and not by the first call."""
+def test_invalid_interceptors_or_tls_are_rejected_at_construction(make, options):
     with pytest.raises(ConfigurationError, match=r"interceptor|tls"):
         make(options)

@@ -5,8 +5,7 @@ import pytest
 from orbit_net.cli import main
 
 
-def test_source_is_python_that_reads(capsys):
-    """The text that is compiled is printed, with the names of the fields."""
+def test_codec_show_prints_compilable_source_with_field_names(capsys):
     assert main(["codec", "show", "orbit_net.proto.orbit.shared:NodeIdProto"]) == 0
     text = capsys.readouterr().out
     compile(text, "shown", "exec")
@@ -24,7 +23,6 @@ def test_source_is_python_that_reads(capsys):
         ("", "cannot be imported"),
     ],
 )
-def test_what_cannot_be_shown_says_why(name, reason, capsys):
-    """A name that leads to no message class is an error with its reason."""
+def test_codec_show_fails_with_a_reason_for_an_invalid_class_name(name, reason, capsys):
     assert main(["codec", "show", name]) == 1
     assert reason in capsys.readouterr().err

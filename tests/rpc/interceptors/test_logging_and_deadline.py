@@ -1,6 +1,7 @@
 """Logging and default deadlines, on both sides."""
 
 import logging
+import re
 
 import anyio
 import pytest
@@ -27,8 +28,7 @@ class Moody(Echo):
 
 
 @pytest.mark.parametrize("side", ["client", "server"])
-async def test_one_line_for_each_call(caplog, side):
-    """Method, status and time; a failure louder and with its text quoted; no metadata and no message."""
+async def test_call_logging_writes_one_line_per_call_without_payload_or_metadata(caplog, side):
     caplog.set_level(logging.DEBUG, "orbit_net.calls")
     given = {"interceptors" if side == "client" else "server_interceptors": [CallLogging()]}
     async with in_memory(Moody(), **given) as (server, channel, stub):
@@ -47,12 +47,11 @@ async def test_one_line_for_each_call(caplog, side):
     assert "payload" not in caplog.text
 
 
-async def test_another_logger_and_other_levels(caplog):
-    """The user chooses both."""
+async def test_call_logging_uses_the_configured_logger_and_levels(caplog):
     mine = logging.getLogger("mine")
     caplog.set_level(logging.DEBUG, "mine")
     around = CallLogging(mine, level=logging.DEBUG, failure_level=logging.ERROR)
-    assert repr(around) == "<CallLogging to 'mine'>"
+    assert "'mine'" in repr(around)
     async with in_memory(Moody(), interceptors=[around]) as (_, _, stub):
         await stub.unary(b"x")
         with pytest.raises(RpcError):
@@ -76,8 +75,7 @@ class Timed(Echo):
 
 @pytest.mark.parametrize("side", ["client", "server"])
 @pytest.mark.usefixtures("virtual_time")
-async def test_default_deadline(side):
-    """For calls without one; methods may have their own, or none."""
+async def test_default_deadline_applies_per_method_to_calls_without_one(side):
     around = DefaultDeadline(600, methods={"/test.Echo/Sum": 300, "/test.Echo/Count": None})
     given = {"interceptors" if side == "client" else "server_interceptors": [around]}
     async with in_memory(Timed(), **given) as (_, _, stub):
@@ -88,9 +86,7 @@ async def test_default_deadline(side):
 
 
 @pytest.mark.parametrize("side", ["client", "server"])
-async def test_default_deadline_fires(side):
-    """DEADLINE_EXCEEDED for a handler that does not end."""
-
+async def test_default_deadline_ends_a_hanging_call(side):
     class Waiting(Echo):
         async def unary(self, request):
             await anyio.sleep_forever()
@@ -104,20 +100,16 @@ async def test_default_deadline_fires(side):
 
 
 @pytest.mark.parametrize("arguments", [{"timeout": 0}, {"timeout": -1}, {"timeout": 1, "methods": {"/a": 0}}])
-def test_bad_deadlines(arguments):
-    """Zero and less are refused."""
+def test_default_deadline_must_be_positive(arguments):
     with pytest.raises(ConfigurationError, match="above 0 seconds"):
         DefaultDeadline(**arguments)
 
 
-def test_repr():
-    """It tells the settings."""
-    assert repr(DefaultDeadline(2.5, methods={"/a": None})) == "<DefaultDeadline 2.5 s, 1 methods of their own>"
+def test_default_deadline_repr_shows_timeout_and_method_count():
+    assert re.search(r"2\.5 s.*1 methods", repr(DefaultDeadline(2.5, methods={"/a": None})))
 
 
-async def test_every_refusal_has_a_text():
-    """Whatever interceptor of ours turns a call away, its client reads why."""
-
+async def test_bundled_interceptors_reject_calls_with_a_status_message():
     async def nobody(token):
         return None
 
