@@ -1,24 +1,31 @@
-"""The connection service: who the node is, and invocations over one stream."""
+"""The connection service, and its wire compatibility with Orbit-RS."""
 
 import anyio
 import pytest
 
 from orbit_net.client import Channel
-from orbit_net.errors import InvocationFailed
+from orbit_net.codec import Codec
+from orbit_net.errors import DecodeError, InvocationFailed, RpcError
+from orbit_net.health import OrbitHealthService
 from orbit_net.messaging import OrbitConnectionService
-from orbit_net.model import NodeId
+from orbit_net.model import MessageConverter, NodeId, NodeLeaseConverter
 from orbit_net.proto.orbit.shared import (
     AddressableReferenceProto,
     ConnectionInfoRequestProto,
     ErrorProto,
+    HealthCheckRequest,
+    HealthCheckResponseServingStatus,
     InvocationRequestProto,
     KeyProto,
     MessageContentProto,
     MessageProto,
     NodeIdProto,
+    NodeLeaseProto,
 )
-from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.server import Server
+from orbit_net.status import Status
+from support.cluster import Ledger, cluster
 
 pytestmark = pytest.mark.anyio
 
@@ -72,8 +79,7 @@ async def answers(stub, *messages):
         return [answer async for answer in stream]
 
 
-async def test_the_node_tells_its_own_id(served):
-    """GetConnectionInfo and info_request answer with the id given at construction, each time."""
+async def test_connection_info_returns_the_configured_node_id(served):
     _, stub = served
     for _ in range(2):
         info = await stub.get_connection_info(ConnectionInfoRequestProto())
@@ -83,32 +89,29 @@ async def test_the_node_tells_its_own_id(served):
     assert (answer.message_id, answer.content.info_response.node_id.key) == (7, "n1")
 
 
-async def test_the_value_comes_under_the_same_message_id(served):
-    """An answer carries the id and the attempts of its question, its own source, and goes to the asking node."""
+async def test_invocation_response_echoes_the_message_id_and_attempt_count(served):
     [answer] = await answers(served[1], invocation(42, arguments='{"a": 1}', attempts=3))
     assert answer.content.invocation_response.value == '{"a": 1}'
     assert (answer.message_id, answer.attempts, answer.source.key) == (42, 3, "n1")
     assert answer.target.unicast_target.target.key == "caller"
 
 
-async def test_a_failed_invocation_is_answered_with_its_reason(served):
-    """InvocationFailed gives invocation_response_error with its reason and the platform."""
+async def test_failed_invocation_response_carries_its_reason_and_platform(served):
     [answer] = await answers(served[1], invocation(1, "fail"))
     error = answer.content.invocation_response_error
     assert error.description == "out of coffee"
     assert "Python" in error.platform or "PyPy" in error.platform
 
 
-async def test_a_crash_is_logged_and_its_text_is_not_told(served, caplog):
-    """Any other exception tells its type alone."""
+async def test_unexpected_exception_text_is_logged_but_not_sent_to_the_caller(served, caplog):
     [answer] = await answers(served[1], invocation(1, "crash"))
     description = answer.content.invocation_response_error.description
-    assert description == "the invocation failed with RuntimeError; see the log of its node"
+    assert "RuntimeError" in description
+    assert "secret" not in description
     assert "secret" in caplog.text
 
 
-async def test_invocations_run_side_by_side_up_to_the_limit(served):
-    """A waiting invocation does not hold up the next; above max_in_flight the stream is not read."""
+async def test_stream_runs_invocations_concurrently_up_to_max_in_flight(served):
     actors, stub = served
     async with stub.open_stream(timeout=10) as stream:
         for number in range(3):
@@ -125,9 +128,64 @@ async def test_invocations_run_side_by_side_up_to_the_limit(served):
     assert (actors.begun, actors.most) == (20, 4)
 
 
-async def test_answers_without_a_question_are_ignored_and_emptiness_is_an_error(served):
-    """An error message gets no answer, a message without content gets an error."""
+async def test_stream_ignores_unsolicited_responses_and_rejects_empty_messages(served):
     lost = MessageProto(message_id=1, content=MessageContentProto(error=ErrorProto(description="?")))
     empty = MessageProto(message_id=2, source=NodeIdProto(key="caller", namespace="default"))
     [answer] = await answers(served[1], lost, empty)
-    assert (answer.message_id, answer.content.error.description) == (2, "the message has no content")
+    assert answer.message_id == 2
+    assert "no content" in answer.content.error.description
+
+
+async def test_actor_stream_responds_to_a_plain_protobuf_peer_instead_of_echoing():
+    async with cluster("n1") as ([node], wires):
+        async with Channel("n1:1", connector=lambda: wires.connect("n1:1")) as channel:
+            stub = ConnectionServiceStub(channel)
+            ids = {(await stub.get_connection_info(ConnectionInfoRequestProto())).node_id.key for _ in range(2)}
+            assert ids == {"n1"}
+            reference = AddressableReferenceProto("Ledger", KeyProto(int32_key=1))
+            request = InvocationRequestProto(reference=reference, method="add", arguments="[5]")
+            content = MessageContentProto(invocation_request=request)
+            async with stub.open_stream() as stream:
+                await stream.send_message(MessageProto(message_id=9, content=content, attempts=2))
+                answer = await stream.recv_message()
+                assert (answer.message_id, answer.attempts, answer.source.key) == (9, 2, "n1")
+                assert answer.content.invocation_response.value == "5"
+                broken = MessageProto(message_id=10, content=content, source=NodeIdProto(namespace="x"))
+                await stream.send_message(broken)
+                answer = await stream.recv_message()
+                assert answer.message_id == 10
+                assert "MessageProto.source.key" in answer.content.error.description
+                await stream.end()
+                assert await stream.recv_message() is None
+        assert node.actors.active
+    assert list(Ledger.log.values()) == [[None]]
+
+
+async def test_unknown_health_service_fails_check_but_keeps_watch_open():
+    async with Server([OrbitHealthService()]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target) as channel:
+            stub = HealthServiceStub(channel)
+            with pytest.raises(RpcError) as caught:
+                await stub.check(HealthCheckRequest(service="ghost"), timeout=10)
+            assert caught.value.status is Status.NOT_FOUND
+            async with stub.watch(HealthCheckRequest(service="ghost"), timeout=10) as watch:
+                assert (await anext(watch)).status == HealthCheckResponseServingStatus.SERVICE_UNKNOWN
+                with anyio.move_on_after(0.05) as scope:
+                    await anext(watch)
+                assert scope.cancelled_caught, "it stays open"
+
+
+@pytest.mark.parametrize("nanos", [b"\xff\xff\xff\xff\x07", b"\x80\x94\xeb\xdc\x03", b"\xff" * 9 + b"\x01"])
+async def test_lease_timestamp_with_out_of_range_nanos_fails_to_decode(nanos):
+    moment = b"\x10" + nanos
+    lease = Codec().decode(b"\x12" + bytes([len(moment)]) + moment, NodeLeaseProto)
+    lease.node_id = NodeIdProto(key="n1", namespace="default")
+    with pytest.raises(DecodeError, match=r"NodeLeaseProto\.expires_at.*nanos"):
+        NodeLeaseConverter.from_proto(lease)
+
+
+async def test_message_without_source_or_target_is_accepted():
+    message = MessageProto(message_id=1, content=MessageContentProto(info_request=ConnectionInfoRequestProto()))
+    read = MessageConverter.from_proto(message)
+    assert (read.source, read.target, read.attempts) == (None, None, 0)

@@ -58,7 +58,7 @@ async def pay_all(client, *payments):
 
 
 @pytest.mark.parametrize("hosts", ["n1 n1", "n1 n2", "n1 n2 n3", "n1 n2 n1 n2"])
-async def test_ring_of_payments_fails_one_with_a_retryable_error_that_names_the_cycle(hosts, caplog):
+async def test_deadlock_fails_one_call_with_a_retryable_error_naming_the_cycle(hosts, caplog):
     async with wallets(*hosts.split()) as (client, keys):
         started = anyio.current_time()
         [error] = await pay_all(client, *[(key, [keys[rank - 1]]) for rank, key in enumerate(keys)])
@@ -69,7 +69,7 @@ async def test_ring_of_payments_fails_one_with_a_retryable_error_that_names_the_
     assert caplog.text.count("deadlock: ") == 1
 
 
-async def test_cycle_through_intermediate_actors_is_found():
+async def test_deadlock_through_intermediate_actors_is_detected():
     async with wallets("n1", "n2", "n3", "n1") as (client, [a, b, c, d]):
         [error] = await pay_all(client, (a, [b, c]), (c, [d, a]))
         assert str(error).count(" -> ") == 4
@@ -80,7 +80,7 @@ async def test_long_wait_without_a_cycle_is_not_rejected():
         assert await pay_all(client, (c, [], 10), (b, [c], 1), (a, [b], 2)) == []
 
 
-async def test_call_of_a_task_that_outlives_its_turn_is_no_edge():
+async def test_background_task_call_does_not_count_towards_a_deadlock():
     async with wallets("n1", "n2") as (client, [a, b]), anyio.create_task_group() as Wallet.tasks:
         await client.ref("Wallet", a).invoke("pay_in_background", b)
         assert await pay_all(client, (a, [], 10), (b, [a], 2)) == []

@@ -1,4 +1,4 @@
-"""Nodes that have left are found again by those whom nobody tells that they are back."""
+"""Nodes that drain: their last responses, and how clients find them again."""
 
 from contextlib import asynccontextmanager
 from itertools import count
@@ -11,11 +11,11 @@ from orbit_net.errors import AddressableNotFound
 from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import Invocation, NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.security import ClusterSecret, ClusterSecurity
-from orbit_net.server import Server
+from orbit_net.server import Server, ServerStream
 from orbit_net.testing import MemoryNetwork, virtual_time
-from support.cluster import FAST, Ledger, cluster
+from support.cluster import FAST, Ledger, cluster, owned_by
 from support.patience import HANG
-from support.settle import until
+from support.settle import turns, until
 
 pytestmark = pytest.mark.anyio
 
@@ -77,8 +77,7 @@ def active(directory):
 
 
 @pytest.mark.slow
-async def test_a_rolling_restart_loses_no_call():
-    """Each node leaves and comes back in its turn, while callers of a client go on; then it knows all of them again."""
+async def test_rolling_restart_loses_no_actor_call():
     done, over = [0] * 8, anyio.Event()
     async with members() as (nodes, wires):
         directory = StaticNodeResolver(INFOS)
@@ -105,8 +104,7 @@ async def test_a_rolling_restart_loses_no_call():
 
 
 @pytest.mark.slow
-async def test_a_call_while_all_are_away():
-    """It waits for the first that comes back, as long as its caller does; nobody waits for a type that nobody has."""
+async def test_call_made_while_all_nodes_are_down_waits_for_one_to_return():
     async with members() as (nodes, wires):
         directory, sums = StaticNodeResolver(INFOS), []
         async with ActorNode(NodeId("c1"), directory, settings=FAST, connector=wires.connect) as client:
@@ -128,8 +126,7 @@ async def test_a_call_while_all_are_away():
 
 
 @pytest.mark.slow
-async def test_a_directory_that_has_served_another_client():
-    """What that one has heard of nodes that left is not believed for ever; a node that left itself begins anew."""
+async def test_reused_directory_recovers_from_stale_node_statuses():
     async with members() as (_, wires):
         directory = StaticNodeResolver([*INFOS, NodeInfo(NodeId("c1"), "c1", 1)], local=NodeId("c1"))
         async with ActorNode(NodeId("c1"), directory, settings=FAST, connector=wires.connect) as client:
@@ -140,9 +137,7 @@ async def test_a_directory_that_has_served_another_client():
             await until(lambda: active(directory) == ["n1", "n2", "n3", "c1"])
 
 
-async def test_a_node_that_tells_nobody_what_it_is():
-    """Whoever refuses the answer is there all the same."""
-
+async def test_node_that_denies_the_status_probe_still_counts_as_active():
     def authorize(what):
         return None if isinstance(what, Invocation) else "that is nobody's business"
 
@@ -155,8 +150,7 @@ async def test_a_node_that_tells_nobody_what_it_is():
 
 
 @pytest.mark.slow
-async def test_a_node_that_stays_away_is_asked_seldom():
-    """Once in the longest backoff, as long as it is on the list."""
+async def test_departed_node_is_probed_at_maximum_backoff_until_removed():
     settings, seconds = LinkSettings(), 300
     async with virtual_time(), cluster("n1", "c1", settings=settings, hang=10_000) as ([first, client], wires):
         await first.drain()
@@ -169,3 +163,54 @@ async def test_a_node_that_stays_away_is_asked_seldom():
         asked = wires.connects.count("n1:1")
         await anyio.sleep(seconds)
         assert wires.connects.count("n1:1") - asked <= 1
+
+
+@pytest.mark.parametrize("delay", [0, 10, 40])
+async def test_invocation_forwarded_back_to_a_draining_node_runs_once_without_delay(delay):
+    """n3 believes that n2 is down, so it forwards to n1, n1 to n2, and n2 to n3."""
+    async with virtual_time(), cluster("n1", "n2", "n3") as ((n1, n2, n3), _):
+        keys = owned_by(n3, count=8)
+        await n2.ref("Ledger", keys[0]).invoke("read")
+        n3.directory.node_status(n2.node_id, NodeStatus.STOPPED)
+        n1.directory.node_status(n3.node_id, NodeStatus.DRAINING)
+        began = anyio.current_time()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(n3.drain)
+            await turns(delay)
+            for key in keys:
+                tasks.start_soon(n2.ref("Ledger", key).invoke, "add", 1)
+        assert anyio.current_time() - began < 1
+        assert [len(runs) for runs in Ledger.log.values()] == [1] * len(keys)
+
+
+@pytest.mark.slow
+async def test_drain_does_not_wait_for_a_cancelled_forwarded_call():
+    async with virtual_time(), cluster("n1", "n2", "c1") as ((n1, n2, c1), _):
+        Ledger.gates["slow"] = anyio.Event()
+        async with anyio.create_task_group() as leaving:
+            async with anyio.create_task_group() as callers:
+                callers.start_soon(c1.ref("Ledger", *owned_by(n2), via=[n1.node_id]).invoke, "wait", "slow")
+                await until(lambda: Ledger.log)
+                leaving.start_soon(n1.drain)
+                await anyio.sleep(1)
+                assert n1.status is NodeStatus.DRAINING
+                callers.cancel_scope.cancel()
+            await anyio.sleep(1)
+            Ledger.gates["slow"].set()
+            assert n1.status is NodeStatus.STOPPED
+
+
+async def test_drain_does_not_wait_for_a_stream_that_closed_before_its_headers(monkeypatch):
+    send = ServerStream.send_initial_metadata
+
+    async def cut_first(stream, **options):
+        monkeypatch.undo()
+        await wires.cut()
+        await anyio.sleep(1)
+        await send(stream, **options)
+
+    async with virtual_time(), cluster("n1", "c1") as ((n1, c1), wires):
+        monkeypatch.setattr(ServerStream, "send_initial_metadata", cut_first)
+        assert await c1.ref("Ledger", 1).invoke("add", 1) == 1
+        with anyio.fail_after(5):
+            await n1.drain()

@@ -1,4 +1,4 @@
-"""Each public coroutine of actors and links is cancelled at every checkpoint that it has, and everything works on."""
+"""Cancellation of each public coroutine of actors and links at every checkpoint."""
 
 from collections import Counter
 
@@ -49,18 +49,14 @@ def every(request):
 
 
 @pytest.mark.parametrize("who", [0, 2])
-async def test_invoke(every, who):
-    """An invocation of the node's own actor, and of another node's, is carried out once or not at all."""
-
+async def test_cancelled_invocation_runs_at_most_once(every, who):
     async def scenario(knife, nodes, key):
         await knife(nodes[who].ref("Ledger", key).invoke, "add", 1, "cut")
 
     await every(scenario, least=0)
 
 
-async def test_invoke_by_a_route(every):
-    """An invocation that passes a node between is forgotten there as well."""
-
+async def test_cancelled_routed_invocation_leaves_nothing_pending_on_any_node(every):
     async def scenario(knife, nodes, key):
         _, second, caller = nodes
         await knife(caller.ref("Ledger", key, via=[second.node_id]).invoke, "add", 1, "cut")
@@ -68,9 +64,7 @@ async def test_invoke_by_a_route(every):
     await every(scenario)
 
 
-async def test_invoke_that_waits_for_a_busy_actor(every):
-    """The invocation that waits in the mailbox is not begun once its caller has gone."""
-
+async def test_invocation_cancelled_in_the_mailbox_leaves_nothing_pending(every):
     async def scenario(knife, nodes, key):
         gate = Ledger.gates["g"] = anyio.Event()
         async with anyio.create_task_group() as tasks:
@@ -90,9 +84,7 @@ async def test_invoke_that_waits_for_a_busy_actor(every):
     await every(scenario)
 
 
-async def test_info(every):
-    """Asking a peer in the stream who it is leaves the link as it was."""
-
+async def test_link_stays_usable_after_a_cancelled_info_request(every):
     async def scenario(knife, nodes, key):
         first, _, caller = nodes
         link = await caller._links.open(first.node_id)
@@ -102,9 +94,7 @@ async def test_info(every):
     await every(scenario)
 
 
-async def test_drain(every):
-    """A node whose drain was cancelled is draining, sends on what comes, and can be drained to the end."""
-
+async def test_cancelled_node_drain_can_be_completed_by_a_second_drain(every):
     async def scenario(knife, nodes, key):
         first = nodes[0]
         await knife(first.drain)
@@ -117,9 +107,7 @@ async def test_drain(every):
     await every(scenario, stride=1.2)  # it has hundreds, most of them in waits that are all the same
 
 
-async def test_announce(every):
-    """Telling the others is told to each of them or not; the node goes on."""
-
+async def test_cancelled_node_announcement_can_be_repeated(every):
     async def scenario(knife, nodes, key):
         await knife(nodes[0].announce)
         await nodes[0].announce()

@@ -1,4 +1,4 @@
-"""Messages of all shapes from everybody: whatever comes, the nodes go on, and nothing of it stays."""
+"""Fuzzed actor messages from members and from unauthenticated peers."""
 
 import logging
 from contextlib import suppress
@@ -161,11 +161,7 @@ async def babble(stub, babbler):
 @pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["secured", "open"])
 @pytest.mark.parametrize("who", ["strangers", "members"])
-async def test_whatever_comes(secured, who, caplog):
-    """No handler fails, no node is taken for another or for gone, all is given back, and actors are invoked as before.
-
-    Strangers have no names or names of their own; what members say is said by their names where nothing else counts.
-    """
+async def test_nodes_survive_fuzzed_actor_messages_without_leaking_quota(secured, who, caplog):
     seed = 20_261
     print("seed", seed)
     names = ["", "x", "shop"] if who == "strangers" else ["n1", "n2", "c1", "x"]

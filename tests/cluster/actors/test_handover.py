@@ -100,7 +100,7 @@ def keys_ranked(order):
 
 
 @pytest.mark.parametrize("announced", [False, True])
-async def test_returned_node_activates_only_after_its_stand_in_has_deactivated(announced):
+async def test_returned_node_activates_an_actor_only_after_the_fallback_host_releases_it(announced):
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes:
         seen = [await nodes.deposit("a", key)]
@@ -118,7 +118,7 @@ async def test_returned_node_activates_only_after_its_stand_in_has_deactivated(a
     assert seen == ["b1", "a2", "b3" if announced else "a3", "b4", "b5", "a6"]
 
 
-async def test_second_stand_in_hands_back_to_the_first():
+async def test_actor_moves_to_a_higher_ranked_fallback_node_when_that_returns():
     key = next(keys_ranked("abc"))
     async with running("abc") as nodes:
         await nodes.stop("a")
@@ -130,7 +130,7 @@ async def test_second_stand_in_hands_back_to_the_first():
         assert await nodes.deposit("b", key) == "b2"
 
 
-async def test_stand_in_waits_for_the_running_method_of_a_draining_node():
+async def test_fallback_host_waits_for_the_running_method_of_a_draining_node():
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes, anyio.create_task_group() as tasks:
         tasks.start_soon(nodes.deposit, "a", key, 5)
@@ -141,7 +141,7 @@ async def test_stand_in_waits_for_the_running_method_of_a_draining_node():
         assert await nodes.deposit("a", key) == "a2"
 
 
-async def test_actor_that_overflowed_is_not_activated_again_when_its_node_has_room():
+async def test_overflowed_actor_is_not_duplicated_when_its_preferred_node_has_capacity():
     keys = keys_ranked("ab")
     first, second = next(keys), next(keys)
     async with running("ab", limit=1) as nodes:

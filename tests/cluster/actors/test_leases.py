@@ -1,7 +1,8 @@
-"""What a lease means for the actors of a node: how they live by it, how they end with it, and who takes them over."""
+"""Actors under node leases: expiry, fencing tokens, takeover and single activation."""
 
 import logging
 from contextlib import AsyncExitStack
+from math import ceil, log2
 
 import anyio
 import pytest
@@ -11,8 +12,9 @@ from orbit_net.errors import AddressableNotFound, ConfigurationError, Connection
 from orbit_net.messaging import ActorSettings, current_invocation
 from orbit_net.model import NodeStatus
 from orbit_net.proto.etcdserverpb import PutRequest
-from support.leased import LEASE, Shelf, book_on, leased
-from support.settle import until
+from orbit_net.testing import virtual_time
+from support.leased import LEASE, Shelf, Writers, book_on, leased
+from support.settle import stand_still, until
 
 pytestmark = pytest.mark.anyio
 
@@ -29,8 +31,7 @@ def warnings(caplog):
 
 
 @pytest.mark.slow
-async def test_invocations_wait_for_etcd_as_long_as_their_callers(shelf):
-    """etcd is away for longer than every lease: whoever asks has the answer once it is back, at whatever moment."""
+async def test_invocations_wait_out_an_etcd_outage_longer_than_the_lease(shelf):
     waits = [0.0, 4.0, 9.0, 10.0, 14.0, 19.9, 20.0, 20.1, 20.5, 21.0, 22.0, 25.0, 29.0, 30.0, 31.0]
     values = []
 
@@ -53,8 +54,7 @@ async def test_invocations_wait_for_etcd_as_long_as_their_callers(shelf):
     assert len(values) == 2 * len(waits)
 
 
-async def test_a_lost_lease_is_told_once_with_what_to_do(shelf, caplog):
-    """One warning for the lease, one for all that is not activated meanwhile."""
+async def test_lost_lease_is_logged_once_with_a_remedy(shelf, caplog):
     async with leased(book_on(shelf), {"n1": LEASE, "n2": 600, "c1": 600}) as members:
         caplog.clear()
         members.cables["n1"].silence()
@@ -87,8 +87,7 @@ async def test_lease_is_kept_when_every_directory_request_takes_a_quarter_of_it(
         assert members.nodes["n1"].directory.lease == lease
 
 
-async def test_a_clock_that_was_set_is_told_once(shelf, caplog):
-    """A year ahead and back: one warning each time, and no lease goes by it."""
+async def test_wall_clock_jump_is_logged_once_and_does_not_affect_the_lease(shelf, caplog):
     async with leased(book_on(shelf), {"n1": LEASE}) as members:
         lease = members.nodes["n1"].directory.lease
         for step in (365 * 86_400, -365 * 86_400):
@@ -103,8 +102,7 @@ async def test_a_clock_that_was_set_is_told_once(shelf, caplog):
 
 
 @pytest.mark.slow
-async def test_every_activation_has_a_larger_fence(shelf):
-    """On one node or another, after a drain, a lost lease, or idleness."""
+async def test_each_activation_gets_a_larger_fencing_token(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "n2": LEASE, "c1": 600}) as members:
         ref = members.nodes["c1"].ref("Book", 1)
         for number in range(6):
@@ -126,8 +124,7 @@ async def test_every_activation_has_a_larger_fence(shelf):
 
 
 @pytest.mark.parametrize("cancel", [True, False])
-async def test_a_method_under_way_when_the_lease_is_lost(shelf, cancel):
-    """It is cancelled, or goes on and can ask; its caller is told that it may have run, and nothing else begins."""
+async def test_lease_loss_during_a_method_raises_connection_lost_to_the_caller(shelf, cancel):
     settings = ActorSettings(cancel_lost=cancel)
     async with leased(book_on(shelf), {"n1": LEASE, "c1": 600}, actors=settings) as members:
         ref = members.nodes["c1"].ref("Book", 1, timeout=100.0)
@@ -147,8 +144,7 @@ async def test_a_method_under_way_when_the_lease_is_lost(shelf, cancel):
 
 
 @pytest.mark.slow
-async def test_the_next_life_of_a_node_takes_over_at_once(shelf, caplog):
-    """Nobody waits for the lease of the one before, and that one, when it is back, leaves the living alone."""
+async def test_restarted_node_takes_over_without_waiting_for_its_old_lease(shelf, caplog):
     actor = book_on(shelf)
     async with leased(actor, {"n1": LEASE, "c1": 600}) as members, AsyncExitStack() as stack:
         ref = members.nodes["c1"].ref("Book", 1)
@@ -182,8 +178,7 @@ async def test_the_next_life_of_a_node_takes_over_at_once(shelf, caplog):
 
 
 @pytest.mark.slow
-async def test_a_node_that_comes_back_revokes_its_old_lease_first(shelf):
-    """etcd has kept it alive: what was placed under it is free at once, and never run."""
+async def test_reconnected_node_revokes_its_old_lease(shelf):
     async with leased(book_on(shelf), {"n1": 60, "c1": 600}) as members:
         directory, store = members.nodes["n1"].directory, members.etcd.store
         ref = members.nodes["c1"].ref("Book", 1)
@@ -199,8 +194,7 @@ async def test_a_node_that_comes_back_revokes_its_old_lease_first(shelf):
         assert await ref.invoke("write", "b") == 2
 
 
-async def test_an_actor_given_to_another_life_of_a_node_is_not_run(shelf):
-    """Its key names the node and stands under a lease that is not the node's."""
+async def test_actor_assigned_under_another_lease_of_the_node_is_not_activated(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}) as members:
         store, host = members.etcd.store, members.nodes["n1"]
         ref = members.nodes["c1"].ref("Book", 1, timeout=1.0)
@@ -215,8 +209,7 @@ async def test_an_actor_given_to_another_life_of_a_node_is_not_run(shelf):
         assert await ref.invoke("write", "b") == 1
 
 
-async def test_a_message_for_another_life_of_a_node_is_not_run(shelf):
-    """Whoever knows the node by an older or a younger lease is told so, and finds the actor where it is."""
+async def test_message_for_another_node_incarnation_is_rejected_and_retried(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "c1": 600}) as members:
         host, caller = members.nodes["n1"], members.nodes["c1"]
         ref = caller.ref("Book", 1)
@@ -229,8 +222,7 @@ async def test_a_message_for_another_life_of_a_node_is_not_run(shelf):
         assert link is caller._links.get(host.node_id)
 
 
-async def test_room_that_comes_too_late_runs_nobody(shelf):
-    """A node that was full when it asked for the owner has no claim: the actor is looked for once more."""
+async def test_node_that_regains_capacity_during_lookup_claims_before_activating(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}, actors=ActorSettings(max_actors=1)) as members:
         host, caller = members.nodes["n1"], members.nodes["c1"]
         await caller.ref("Book", 1).invoke("write", "a")
@@ -246,8 +238,7 @@ async def test_room_that_comes_too_late_runs_nobody(shelf):
         assert shelf.lives[ref.reference] > [0]
 
 
-async def test_an_actor_that_could_not_be_asked_leaves_no_place_behind(shelf):
-    """An invocation that no method fits activates nobody, and etcd has no key of the actor."""
+async def test_call_to_an_unknown_method_leaves_no_ownership_key_in_etcd(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "c1": 600}) as members:
         for node in members.nodes.values():
             with pytest.raises(InvocationFailed, match="no method"):
@@ -257,8 +248,7 @@ async def test_an_actor_that_could_not_be_asked_leaves_no_place_behind(shelf):
 
 
 @pytest.mark.slow
-async def test_a_release_that_comes_late_frees_nothing_else(shelf):
-    """Its answer was lost, the actor lives here again, and only then etcd carries it out: the place stays."""
+async def test_delayed_release_does_not_remove_a_newer_ownership_claim(shelf):
     async with leased(book_on(shelf), {"n1": 600, "c1": 600}) as members:
         host, ref = members.nodes["n1"], members.nodes["c1"].ref("Book", 1)
         transact, late = host.directory._client.transact, []
@@ -297,8 +287,7 @@ class Walker:
 
 
 @pytest.mark.slow
-async def test_a_chain_that_comes_back_is_refused_at_once():
-    """Over nodes with leases, in no time, and also where the actors are activated by the chain."""
+async def test_cyclic_call_chain_is_rejected_promptly_with_an_etcd_directory():
     async with leased(Walker, {"n1": LEASE, "n2": LEASE, "n3": LEASE, "c1": LEASE}) as members:
         Walker.node = members.nodes["n1"]
         for path in (["a", "b", "a"], ["a", "b", "c", "d", "e", "a"]):
@@ -310,15 +299,13 @@ async def test_a_chain_that_comes_back_is_refused_at_once():
         assert sum(len(node.actors.active) for node in members.nodes.values()) == 5
 
 
-async def test_outside_of_actors_there_is_no_current_invocation():
-    """And the error says where there is one."""
+async def test_current_invocation_raises_outside_an_actor():
     with pytest.raises(ConfigurationError, match="current_invocation"):
         current_invocation()
 
 
 @pytest.mark.slow
-async def test_a_node_that_leaves_frees_its_actors(shelf):
-    """Drained, it has let go of every place, and its lease is revoked."""
+async def test_drained_node_gives_up_its_lease_and_its_actors_move(shelf):
     async with leased(book_on(shelf), {"n1": LEASE, "n2": LEASE, "c1": 600}) as members:
         for key in range(8):
             await members.nodes["c1"].ref("Book", key).invoke("write", 1)
@@ -329,3 +316,67 @@ async def test_a_node_that_leaves_frees_its_actors(shelf):
         assert first.directory.lease is None
         for key in range(8):
             assert await members.nodes["c1"].ref("Book", key).invoke("write", 2) == 2
+
+
+ALL = {"n1": LEASE, "n2": LEASE, "n3": LEASE, "c1": LEASE}
+
+
+async def write_through(trouble, leases):
+    """Write from a node that hosts and from one that does not, while there is trouble; return what went wrong."""
+    shelf = Shelf()
+    writers = Writers(shelf)
+    async with leased(book_on(shelf), leases) as members, anyio.create_task_group() as tasks:
+        for key in range(4):
+            for name in ("c1", "n1"):
+                for number in range(3):
+                    tasks.start_soon(writers.write, members.nodes[name], key, f"{name}-{number}")
+        await anyio.sleep(3)
+        await trouble(members)
+        writers.over = True
+    assert shelf.turns > 400
+    return shelf.overlaps, writers.lost
+
+
+@pytest.mark.slow
+async def test_activations_never_overlap_when_an_etcd_outage_outlasts_the_lease():
+    async def trouble(members):
+        for _ in range(3):
+            members.etcd.kill()
+            await anyio.sleep(1.1 * LEASE)
+            await members.etcd.start()
+            await anyio.sleep(1.5 * LEASE)
+
+    assert await write_through(trouble, ALL) == (0, [])
+
+
+@pytest.mark.slow
+async def test_activations_never_overlap_when_a_node_is_partitioned_from_etcd():
+    async def trouble(members):
+        members.cables["n1"].silence()
+        await anyio.sleep(2 * LEASE)
+        members.cables["n1"].restore()
+        await anyio.sleep(LEASE)
+
+    assert await write_through(trouble, ALL) == (0, [])
+
+
+@pytest.mark.slow
+async def test_activations_never_overlap_when_a_process_pause_outlasts_the_lease():
+    async def trouble(members):
+        for _ in range(2):
+            stand_still(1.5 * LEASE)
+            await anyio.sleep(1.5 * LEASE)
+
+    assert await write_through(trouble, {**dict.fromkeys(ALL, 600), "n1": LEASE}) == (0, [])
+
+
+async def test_virtual_timers_fire_after_the_clock_jumps_past_a_power_of_two():
+    """The float that holds the time loses one bit of precision there."""
+    async with virtual_time():
+        now = anyio.current_time()
+        await anyio.sleep(2 ** ceil(log2(now + 2 * LEASE)) - LEASE - now)
+        stand_still(1.5 * LEASE)
+        began = anyio.current_time()
+        for _ in range(20):
+            await anyio.sleep(0.1)
+        assert anyio.current_time() - began == pytest.approx(2)

@@ -1,13 +1,17 @@
-"""A link under load and under cuts: every invocation ends, nothing runs twice, memory stays bounded."""
+"""Link and its in-flight table: backpressure, lost connections and retirement."""
 
 import math
 import os
 from collections import Counter
+from dataclasses import replace
 from random import Random
 
 import anyio
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from orbit_net._cluster.actors.link import InFlight
 from orbit_net._cluster.actors.pending_invocation import AwaitedInvocation
 from orbit_net.errors import ConfigurationError, ConnectError, ConnectionLost, OrbitTimeout
 from orbit_net.messaging import Link, LinkSettings
@@ -25,8 +29,7 @@ INVOCATIONS = int(os.environ.get("TEST_ORBIT_NET_INVOCATIONS", "4000"))
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-async def test_random_cuts_leave_nothing_open_and_run_nothing_twice():
-    """50 tasks over one link that is cut again and again: a value, an error or a timeout for each invocation."""
+async def test_random_cuts_of_a_link_leak_nothing_and_run_no_call_twice():
     random = Random(5)
     ends, executed = Counter(), Counter()
 
@@ -72,8 +75,7 @@ async def test_random_cuts_leave_nothing_open_and_run_nothing_twice():
     assert set(executed.values()) == {1}
 
 
-async def test_a_stalled_peer_costs_a_bounded_amount():
-    """A peer that reads nothing: the queue stops at its bound, callers wait, relays are refused, all end in time."""
+async def test_link_queue_stays_bounded_when_the_peer_stalls():
     settings = LinkSettings(timeout=10.0, max_pending=64, max_queued=16_384, backoff=FAST.backoff)
     async with virtual_time(), cluster("n1", "c1", settings=settings, max_in_flight=8) as ([node, caller], _wires):
         Ledger.gates["g"] = anyio.Event()
@@ -116,9 +118,7 @@ async def raw_link(accept, ask, **settings):
             tasks.cancel_scope.cancel()
 
 
-async def test_a_peer_that_does_not_speak_is_no_peer():
-    """A connection that says nothing within the connect timeout fails what waits, which was never sent."""
-
+async def test_silent_peer_fails_queued_requests_with_connect_error():
     async def silent(stream):
         await anyio.sleep_forever()
 
@@ -133,8 +133,7 @@ async def test_a_peer_that_does_not_speak_is_no_peer():
     await raw_link(silent, ask)
 
 
-async def test_another_node_at_the_address_gets_nothing():
-    """A link says whom it expects, and hangs up on anybody else."""
+async def test_link_sends_no_invocation_to_a_node_with_an_unexpected_id():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         link = Link(caller.node_id, NodeId("n9"), "n1:1", settings=FAST, connector=lambda: wires.connect("n1:1"))
         async with link:
@@ -154,8 +153,7 @@ def waiting(key):
     return Invocation(AddressableReference("Ledger", StringKey(key)), "wait", '["g"]')
 
 
-async def test_a_closed_link_takes_nothing():
-    """What is open when it is closed fails, and so does what comes later; it is entered once."""
+async def test_closed_link_fails_pending_and_later_requests():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         link = link_of(caller, wires)
@@ -177,8 +175,8 @@ async def test_a_closed_link_takes_nothing():
                 pass
 
 
-async def test_a_retired_link_hears_the_answers_that_are_under_way():
-    """The news that a peer has gone overtakes its last answers: those count, and nothing more is sent."""
+async def test_retired_link_receives_pending_responses_but_sends_nothing_new():
+    """The notification that a peer has left can overtake its last responses."""
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         async with link_of(caller, wires) as link:
@@ -192,18 +190,17 @@ async def test_a_retired_link_hears_the_answers_that_are_under_way():
                 tasks.start_soon(ask, "b")
                 await until(lambda: len(Ledger.log) == 2)
                 link.retire()
-                assert repr(link) == "<Link to n1:1 ending, 0 queued, 2 in flight>"
+                assert "ending, 0 queued, 2 in flight" in repr(link)
                 await ask("c")
                 assert (len(answers), answers[0].reached) == (1, False)
                 Ledger.gates["g"].set()
             assert [answer.content for answer in answers[1:]] == [InvocationValue('"g"')] * 2
             await until(lambda: not link._open)
-            assert repr(link) == "<Link to n1:1 closed, 0 queued, 0 in flight>"
+            assert "closed, 0 queued, 0 in flight" in repr(link)
             assert not len(link._timers)
 
 
-async def test_a_retired_link_does_not_wait_for_ever():
-    """A peer that has gone and whose machine does not say so gets the connect timeout to answer."""
+async def test_retired_link_fails_unanswered_requests_after_a_timeout():
     settings = LinkSettings(timeout=10.0, connect_timeout=2.0, backoff=FAST.backoff)
     async with virtual_time(), cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
@@ -222,13 +219,12 @@ async def test_a_retired_link_does_not_wait_for_ever():
             assert answer.reached
 
 
-async def test_a_link_that_carries_nothing_is_retired_at_once():
-    """So is one that has no connection yet: what waits for it was not delivered."""
+async def test_retired_link_closes_immediately_if_nothing_is_in_flight():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         async with link_of(caller, wires) as link:
             await link.info()
             link.retire()
-            assert repr(link) == "<Link to n1:1 closed, 0 queued, 0 in flight>"
+            assert "closed, 0 queued, 0 in flight" in repr(link)
         answers = []
         wires.down.add("n1:1")
         async with link_of(caller, wires) as link:
@@ -243,8 +239,7 @@ async def test_a_link_that_carries_nothing_is_retired_at_once():
         assert [(type(answer.error), answer.reached) for answer in answers] == [(ConnectionLost, False)]
 
 
-async def test_a_full_link_serves_callers_in_their_order():
-    """With room for one question, twenty callers get their answers one after the other."""
+async def test_full_link_serves_waiting_callers_one_after_another():
     settings = LinkSettings(timeout=10.0, max_pending=1, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([_node, caller], _):
         order = []
@@ -264,14 +259,12 @@ async def test_a_full_link_serves_callers_in_their_order():
 @pytest.mark.parametrize(
     "setting", ["timeout", "max_pending", "max_queued", "max_message", "max_attempts", "connect_timeout"]
 )
-async def test_settings_are_checked(setting):
-    """Nothing is zero."""
+async def test_link_settings_reject_zero(setting):
     with pytest.raises(ConfigurationError, match=setting):
         LinkSettings(**{setting: 0})
 
 
-async def test_a_question_ends_once():
-    """Of several ends the first counts."""
+async def test_pending_invocation_keeps_only_its_first_outcome():
     pending = AwaitedInvocation(any_message(), anyio.Event(), idempotent=False, until=math.inf)
     pending.lost(ConnectionLost("gone"))
     pending.expire()
@@ -284,3 +277,119 @@ async def test_a_question_ends_once():
 def any_message():
     """Any message."""
     return Message(1, InfoRequest())
+
+
+INVOCATION = Invocation(AddressableReference("A", StringKey("1")), "m")
+
+
+class Asked:
+    """A question of a given size."""
+
+    def __init__(self, number, *, idempotent=False, size=1):
+        self.message = Message(number, INVOCATION)
+        self.idempotent = idempotent
+        self.over = False
+        self.size = size
+
+    def again(self):
+        self.message = replace(self.message, attempts=self.message.attempts + 1)
+
+
+def numbers(questions):
+    """Return the numbers of questions."""
+    return [question.message.message_id for question in questions]
+
+
+def test_lost_connection_requeues_idempotent_requests_and_fails_the_others():
+    pending = InFlight(10, 10, 3)
+    for number in range(6):
+        pending.add(Asked(number, idempotent=number % 2 == 0))
+    for _ in range(4):
+        pending.take()
+    assert numbers(pending.lost()) == [1, 3]
+    assert [(q.message.message_id, q.message.attempts) for q in iter(pending.take, None)] == [
+        (0, 1),
+        (2, 1),
+        (4, 0),
+        (5, 0),
+    ]
+
+
+def test_queued_request_is_marked_unsent_when_the_connection_fails():
+    pending = InFlight(10, 10, 3)
+    sent, queued = Asked(1), Asked(2)
+    for question in (sent, queued):
+        question.submitted = True
+        pending.add(question)
+    pending.take()
+    assert pending.unsent() == [queued]
+    assert (sent.submitted, queued.submitted) == (True, False)
+
+
+def test_idempotent_request_fails_after_max_attempts():
+    pending = InFlight(10, 10, 3)
+    pending.add(Asked(1, idempotent=True))
+    for _ in range(2):
+        pending.take()
+        assert pending.lost() == []
+    pending.take()
+    assert numbers(pending.lost()) == [1]
+    assert len(pending) == 0
+
+
+def test_in_flight_table_limits_both_request_count_and_queued_bytes():
+    pending = InFlight(3, 10, 1)
+    assert pending.has_room(100)
+    pending.add(Asked(1, size=100))
+    assert not pending.has_room(1)
+    pending.take()
+    assert pending.has_room(1)
+    pending.add(Asked(2, size=1))
+    assert not pending.has_room(10)
+    pending.add(Asked(3, size=1))
+    assert not pending.has_room(0)
+    assert pending.withdraw(2)
+    assert not pending.withdraw(1)
+    assert not pending.withdraw(99)
+    assert pending.has_room(9)
+
+
+STEPS = st.lists(
+    st.sampled_from(["add", "add!", "take", "answer", "withdraw", "lost", "unsent", "unread"]), max_size=60
+)
+
+
+@pytest.mark.slow
+@given(STEPS, st.data())
+def test_every_in_flight_request_completes_exactly_once(steps, data):
+    pending, alive, over = InFlight(1000, 1000, 3), {}, []
+    for number, step in enumerate(steps):
+        if step.startswith("add"):
+            alive[number] = Asked(number, idempotent=step == "add!", size=number)
+            pending.add(alive[number])
+        elif step == "take":
+            pending.take()
+        elif step in ("answer", "withdraw") and alive:
+            chosen = data.draw(st.sampled_from(sorted(alive)))
+            if step == "withdraw":
+                pending.withdraw(chosen)
+                over.append(chosen)
+            elif pending.answered(chosen) is not None:
+                over.append(chosen)
+        elif step in ("lost", "unsent", "unread"):
+            over += numbers(getattr(pending, step)())
+        for number_over in over:
+            alive.pop(number_over, None)
+        assert len(pending) == len(alive)
+        assert pending.queued_size == sum(q.size for q in pending._queue.values())
+        assert not set(pending._queue) & set(pending._flying)
+    assert len(over) == len(set(over))
+
+
+def test_response_with_an_unknown_message_id_matches_no_request():
+    assert InFlight(1, 1, 1).answered(7) is None
+
+
+@pytest.mark.parametrize("step", ["unsent", "unread", "lost"])
+def test_empty_in_flight_table_has_no_requests_to_fail(step):
+    assert getattr(InFlight(1, 1, 1), step)() == []

@@ -1,4 +1,4 @@
-"""Who is next in a mailbox, and that nobody in it is forgotten. Time is a number here."""
+"""Mailbox order and the expiry of queued calls."""
 
 from math import inf
 
@@ -35,13 +35,11 @@ def names(mailbox, now):
     return "".join(turn.reply_to.name for turn in iter(lambda: mailbox.take(now), None))
 
 
-def test_oldest_first():
-    """As long as everybody gets a turn in time."""
+def test_mailbox_serves_the_oldest_call_first():
     assert names(box(*map(Caller, "abcd")), 0) == "abcd"
 
 
-def test_newest_first_after_somebody_was_too_late():
-    """Until nobody waits any more; whoever was too late is told, and may ask elsewhere."""
+def test_mailbox_switches_to_lifo_after_a_missed_deadline_until_empty():
     callers = [Caller("a", 5), Caller("b", 5), *map(Caller, "cde")]
     mailbox = box(*callers)
     assert mailbox.take(4).reply_to.name == "a"
@@ -53,16 +51,14 @@ def test_newest_first_after_somebody_was_too_late():
     assert names(mailbox, 6) == "fg"
 
 
-def test_who_has_given_up_makes_no_hurry():
-    """A cancelled caller is passed over, and the order stays."""
+def test_mailbox_skips_a_cancelled_call_and_stays_fifo():
     gone = Caller("b")
     gone.wanted = False
     assert names(box(Caller("a"), gone, *map(Caller, "cd")), 0) == "acd"
     assert gone.answers == []
 
 
-def test_those_who_do_not_wait_any_more_make_room():
-    """The oldest are taken out without a turn."""
+def test_mailbox_sweep_removes_expired_calls():
     mailbox = box(Caller("a", 5), Caller("b", 5), Caller("c"))
     mailbox.sweep(4)
     assert len(mailbox.turns) == 3
@@ -75,8 +71,7 @@ STEPS = st.lists(st.one_of(st.floats(0, 10).map(lambda until: ("add", until)), s
 
 @pytest.mark.slow
 @given(STEPS, st.lists(st.floats(0, 1)))
-def test_everybody_has_a_turn_or_an_answer_exactly_once(steps, waits):
-    """Whatever comes in whatever order, and nobody has a turn who does not wait any more."""
+def test_every_mailbox_entry_is_run_or_rejected_exactly_once(steps, waits):
     mailbox, callers, turns, now = Mailbox(), [], [], 0.0
     for step, wait in zip([*steps, *["take"] * len(steps)], [*waits, *[0.0] * 2 * len(steps)], strict=False):
         now += wait

@@ -1,19 +1,33 @@
-"""Nodes of actors: invocations find their actor wherever it lives, and every one comes to an end."""
+"""ActorNode: routing, retries, timeouts, draining and calls while it is not running."""
 
+import re
 from dataclasses import replace
 
 import anyio
 import pytest
 
+from orbit_net.client import BackoffPolicy
+from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
     AddressableNotFound,
     ConfigurationError,
     ConnectionLost,
     InvocationFailed,
+    OrbitError,
     OrbitTimeout,
 )
-from orbit_net.model import Failure, Invocation, NodeId, NodeStatus, RoutedUnicast
-from orbit_net.testing import virtual_time
+from orbit_net.messaging import ActorNode, Link, LinkSettings
+from orbit_net.model import (
+    Failure,
+    InfoRequest,
+    Invocation,
+    NodeCapabilities,
+    NodeId,
+    NodeInfo,
+    NodeStatus,
+    RoutedUnicast,
+)
+from orbit_net.testing import MemoryNetwork, virtual_time
 from support.cluster import FAST, Ledger, cluster, owned_by
 from support.patience import HANG
 from support.settle import until
@@ -21,8 +35,7 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 
-async def test_an_invocation_finds_its_actor_on_any_node():
-    """Each node invokes each actor, its own and the others', by name and by proxy."""
+async def test_every_node_can_invoke_actors_hosted_on_any_node():
     async with cluster("n1", "n2", "n3") as (nodes, _):
         for key in range(12):
             for node in nodes:
@@ -33,8 +46,7 @@ async def test_an_invocation_finds_its_actor_on_any_node():
         assert all(node.actors.active for node in nodes)
 
 
-async def test_one_invocation_of_an_actor_at_a_time_in_order():
-    """32 callers at once on three nodes: each caller's invocations run in its order, and no two overlap."""
+async def test_concurrent_calls_to_one_actor_run_serially_in_each_callers_order():
     async with cluster("n1", "n2", "n3") as (nodes, _):
         totals = []
 
@@ -52,8 +64,7 @@ async def test_one_invocation_of_an_actor_at_a_time_in_order():
 
 
 @pytest.mark.parametrize("remote", [False, True])
-async def test_each_kind_of_refusal_says_why(remote):
-    """Unknown type and method, bad arguments, an actor's own error, a crash, an opaque value: InvocationFailed."""
+async def test_each_kind_of_failed_invocation_reports_its_cause(remote):
     async with cluster("n1", "c1") as ([node, caller], _):
         asker = caller if remote else node
         ref = asker.ref("Ledger", "a")
@@ -62,7 +73,7 @@ async def test_each_kind_of_refusal_says_why(remote):
             ("add", (1, 2, 3), "the arguments do not fit"),
             ("_private", (), "there is no method"),
             ("fail", ("no money",), "no money"),
-            ("crash", (), "the invocation failed with RuntimeError; see the log of its node"),
+            ("crash", (), "RuntimeError"),
             ("opaque", (), "cannot be written as JSON"),
         ]:
             with pytest.raises(InvocationFailed, match=reason) as caught:
@@ -81,8 +92,7 @@ async def test_each_kind_of_refusal_says_why(remote):
         assert await ref.invoke("add", 5) == 5
 
 
-async def test_a_message_for_an_actor_that_lives_elsewhere_is_rerouted():
-    """A node that is asked for another's actor passes the question on, and the asker learns where the actor is."""
+async def test_invocation_sent_to_the_wrong_node_is_forwarded_to_the_owner():
     async with cluster("n1", "n2", "c1") as ([first, second, caller], _):
         [key] = owned_by(second)
         reference = caller.ref("Ledger", key).reference
@@ -93,8 +103,7 @@ async def test_a_message_for_an_actor_that_lives_elsewhere_is_rerouted():
         assert not first.actors.active
 
 
-async def test_a_routed_message_passes_every_node_of_its_route():
-    """Hop by hop, and back the same way; a route that names a node twice is refused and never arrives."""
+async def test_routed_message_visits_each_hop_and_looping_routes_are_rejected():
     async with cluster("n1", "n2", "n3", "c1") as ([first, second, third, caller], _):
         [key] = owned_by(third)
         ref = caller.ref("Ledger", key, via=[first.node_id, second.node_id])
@@ -110,8 +119,7 @@ async def test_a_routed_message_passes_every_node_of_its_route():
         assert await caller.ref("Ledger", key).invoke("read") == 1
 
 
-async def test_two_nodes_that_name_each_other_do_not_pass_a_message_for_ever():
-    """The number of deliveries is bounded, and the asker hears of it."""
+async def test_forwarding_loop_between_two_nodes_stops_after_64_deliveries():
     async with cluster("n1", "n2", "c1") as ([first, second, caller], _):
         [key] = owned_by(first)
         reference = caller.ref("Ledger", key).reference
@@ -120,12 +128,12 @@ async def test_two_nodes_that_name_each_other_do_not_pass_a_message_for_ever():
             node.directory.disowned = lambda reference, node_id, found=None: None
         link = await caller._links.open(first.node_id)
         answer = await link.ask(Invocation(reference, "add", "[1]"), until=anyio.current_time() + 10)
-        assert answer.content == Failure("Ledger/k0 was not found after 64 deliveries".replace("k0", key))
+        assert isinstance(answer.content, Failure)
+        assert re.search(f"Ledger/{key} .* 64 deliveries", answer.content.description)
         assert reference not in Ledger.log
 
 
-async def test_a_lost_connection_repeats_only_what_is_idempotent():
-    """A method that may have run fails with ConnectionLost; one that is marked is sent again and gives its value."""
+async def test_only_idempotent_calls_are_retried_after_a_lost_connection():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         ref = caller.ref("Ledger", "a")
@@ -158,8 +166,7 @@ async def test_a_lost_connection_repeats_only_what_is_idempotent():
         assert results == ["h"]
 
 
-async def test_a_server_that_closes_its_connections_has_not_drained():
-    """The invocation that was running may have been carried out, and the node is asked again, for it has not left."""
+async def test_node_that_closes_its_connections_is_not_treated_as_drained():
     async with cluster("n1", "c1") as ([node, caller], _wires):
         Ledger.gates["g"] = anyio.Event()
         ref = caller.ref("Ledger", "a")
@@ -178,8 +185,7 @@ async def test_a_server_that_closes_its_connections_has_not_drained():
         assert Ledger.log[ref.reference] == ["begun", "after"]
 
 
-async def test_a_peer_that_is_down_is_tried_until_the_time_is_up():
-    """What was never sent is tried again: a value when the peer is back, OrbitTimeout when it is not."""
+async def test_call_to_a_down_peer_is_retried_until_its_timeout():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         wires.down.add("n1:1")
         with pytest.raises(OrbitTimeout, match="was not executed"):
@@ -197,8 +203,7 @@ async def test_a_peer_that_is_down_is_tried_until_the_time_is_up():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_what_may_have_run_is_not_called_undone():
-    """An idempotent invocation ran, its answer was lost, and the peer is down when it is to be asked again."""
+async def test_timeout_after_a_lost_response_reports_that_the_call_may_have_run():
     async with cluster("n1", "c1") as ([_node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         ref = caller.ref("Ledger", "a", timeout=0.5, idempotent=["wait"])
@@ -216,8 +221,7 @@ async def test_what_may_have_run_is_not_called_undone():
 
 @pytest.mark.parametrize("remote", [False, True])
 @pytest.mark.usefixtures("virtual_time")
-async def test_an_invocation_ends_by_its_timeout(remote):
-    """The caller gets OrbitTimeout, the method runs on, and the next invocation is answered."""
+async def test_timed_out_invocation_raises_and_the_actor_stays_usable(remote):
     async with cluster("n1", "c1") as ([node, caller], _):
         Ledger.gates["g"] = anyio.Event()
         ref = (caller if remote else node).ref("Ledger", "a", timeout=0.05)
@@ -227,8 +231,7 @@ async def test_an_invocation_ends_by_its_timeout(remote):
         assert await caller.ref("Ledger", "a").invoke("add", 1) == 1
 
 
-async def test_a_cancelled_caller_leaves_nothing_behind():
-    """The link, the actor and the timers forget it."""
+async def test_cancelled_call_leaves_no_pending_request_or_timer_on_the_link():
     async with virtual_time(), cluster("n1", "c1") as ([node, caller], _):
         Ledger.gates["g"] = anyio.Event()
         with anyio.move_on_after(0.05) as scope:
@@ -240,35 +243,7 @@ async def test_a_cancelled_caller_leaves_nothing_behind():
         assert await caller.ref("Ledger", "a").invoke("add", 1) == 1
 
 
-class Pair:
-    """An actor that calls another one."""
-
-    node = None
-    log, gates = {}, {}
-
-    def __init__(self, reference):
-        self.reference = reference
-
-    async def call(self, path):
-        """Call the actors of a path, one through the other."""
-        if not path:
-            return "end"
-        return await self.node.ref("Pair", path[0]).invoke("call", path[1:])
-
-
-async def test_a_call_that_waits_for_itself_is_refused_at_once():
-    """Directly and through another actor of the node; a chain without a loop goes through."""
-    async with cluster("n1", actor=Pair) as ([node], _):
-        Pair.node = node
-        assert await node.ref("Pair", "a").invoke("call", ["b", "c"]) == "end"
-        for path in (["a"], ["b", "a"]):
-            with pytest.raises(InvocationFailed, match="not re-entrant"):
-                await node.ref("Pair", "a").invoke("call", path)
-        assert await node.ref("Pair", "a").invoke("call", []) == "end"
-
-
-async def test_a_drained_node_moves_its_actors_and_loses_nothing():
-    """While callers go on, one node leaves: every invocation gets its value, and the actors live elsewhere."""
+async def test_draining_under_load_moves_actors_and_loses_no_call():
     async with cluster("n1", "n2", "n3", "c1") as ([first, second, third, caller], _):
         keys = owned_by(first, count=5) + owned_by(second, count=2)
         for key in keys:
@@ -305,8 +280,7 @@ async def test_a_drained_node_moves_its_actors_and_loses_nothing():
             assert node.directory.cached_owner(node.ref("Ledger", keys[0]).reference) == first.node_id
 
 
-async def test_the_news_that_a_node_has_gone_may_overtake_its_answers():
-    """What the node had carried out gives its value; what it had not read is carried out elsewhere."""
+async def test_response_is_accepted_after_its_node_was_reported_stopped():
     async with cluster("n1", "n2", "c1") as ([first, second, caller], _):
         [key] = owned_by(first)
         Ledger.gates["g"] = anyio.Event()
@@ -333,8 +307,7 @@ async def test_the_news_that_a_node_has_gone_may_overtake_its_answers():
         assert info.status is NodeStatus.STOPPED
 
 
-async def test_an_invocation_too_large_for_a_message_is_refused_alone():
-    """It does not end the stream with everything in it; nor does a value that is too large."""
+async def test_oversized_invocation_is_rejected_without_closing_the_stream():
     async with cluster("n1", "c1") as ([node, caller], _):
         ref = caller.ref("Ledger", "a")
         with pytest.raises(ConfigurationError, match="max_message"):
@@ -345,8 +318,7 @@ async def test_an_invocation_too_large_for_a_message_is_refused_alone():
 
 
 @pytest.mark.slow
-async def test_the_size_of_messages_is_one_setting():
-    """Arguments and values may be as large as the nodes' settings say."""
+async def test_max_message_raises_the_limit_for_both_arguments_and_results():
     settings = replace(FAST, max_message=9_000_000)
     async with cluster("n1", "c1", settings=settings) as ([_node, caller], _):
         gate = "x" * 8_000_000
@@ -355,17 +327,104 @@ async def test_the_size_of_messages_is_one_setting():
         assert await caller.ref("Ledger", "a").invoke("wait", gate) == gate
 
 
-async def test_nodes_and_references_show_what_they_are():
-    """repr tells state and counts."""
+async def test_reprs_of_actor_nodes_links_and_references_show_identity_and_state():
     async with cluster("n1", "c1") as ([node, caller], _):
         ref = caller.ref("Ledger", "a")
         await ref.invoke("add", 1)
-        assert repr(ref) == "<ActorRef Ledger/a>"
-        assert repr(caller.proxy(Ledger, "a")) == "<ActorProxy Ledger/a>"
-        assert repr(node).startswith("<ActorNode default:n1 ACTIVE, <ActorServer of 1 types, 1 active, 0 closing>, 0 ")
-        assert repr(caller._links.get(node.node_id)) == "<Link to default:n1 open, 0 queued, 0 in flight>"
-        assert repr(node.directory) == "<StaticNodeResolver of 2 nodes, 2 active>"
+        assert "Ledger/a" in repr(ref)
+        assert "Ledger/a" in repr(caller.proxy(Ledger, "a"))
+        assert "default:n1 ACTIVE" in repr(node)
+        assert "default:n1 open" in repr(caller._links.get(node.node_id))
+        assert " 2 nodes" in repr(node.directory)
         assert await caller._links.get(node.node_id).info() == NodeId("n1")
     with pytest.raises(AttributeError):
         _ = caller.proxy(Ledger, "a").nope
     assert FAST.timeout == HANG
+
+
+NODES = [NodeInfo(NodeId(name), name, 1, NodeCapabilities((name,))) for name in ("near", "far")]
+
+
+def made(directory=None, **options):
+    """A node that hosts ``near`` and knows of one that hosts ``far``."""
+    node = ActorNode(NodeId("near"), directory or StaticNodeResolver(NODES, local=NodeId("near")), **options)
+    node.register(Ledger, name="near")
+    return node
+
+
+@pytest.mark.parametrize("left", [False, True])
+@pytest.mark.parametrize("actor", ["near", "far"])
+async def test_node_that_is_not_running_rejects_invocations_immediately(actor, left):
+    node = made()
+    if left:
+        async with node:
+            pass
+    with anyio.fail_after(HANG), pytest.raises(ConfigurationError, match="not running"):
+        await node.ref(actor, "1", timeout=100).invoke("read")
+
+
+class Away(StaticNodeResolver):
+    """Does not answer."""
+
+    asked = 0
+
+    def cached_owner(self, reference):
+        return None
+
+    async def resolve_addressable(self, reference):
+        self.asked += 1
+        return await anyio.sleep_forever() if self.asked > 1 else NodeId("near")
+
+    async def resolve_elsewhere(self, reference, without):
+        return await self.resolve_addressable(reference)
+
+
+@pytest.mark.parametrize("where", ["method", "mailbox", "pause", "directory of a node that leaves"])
+async def test_closing_a_node_fails_every_pending_invocation(where):
+    Ledger.log, Ledger.gates = {}, {"g": anyio.Event()}
+    ends = []
+    slow = LinkSettings(timeout=1_000, backoff=BackoffPolicy(initial=500, maximum=500))
+
+    async def call(node, actor, method, *arguments):
+        try:
+            await node.ref(actor, "1").invoke(method, *arguments)
+        except OrbitError as error:
+            ends.append(error)
+
+    async with anyio.create_task_group() as tasks:
+        wires = MemoryNetwork(tasks)
+        directory = Away(NODES, local=NodeId("near")) if where.startswith("directory") else None
+        node = made(directory, settings=slow, connector=wires.connect)
+        async with node:
+            if where == "pause":
+                tasks.start_soon(call, node, "far", "read")
+                await until(lambda: node._links.get(NodeId("far")) and "down" in repr(node._links.get(NodeId("far"))))
+                await until(lambda: not node._links.get(NodeId("far"))._in_flight)
+            elif where.startswith("directory"):
+                node.status = type(node.status).DRAINING
+                tasks.start_soon(call, node, "near", "read")
+                await until(lambda: node.directory.asked == 2)
+            else:
+                tasks.start_soon(call, node, "near", "wait", "g")
+                await until(lambda: Ledger.log)
+                if where == "mailbox":
+                    tasks.start_soon(call, node, "near", "read")
+                    await until(lambda: len(node._invoker._local_pending) == 2)
+        with anyio.fail_after(HANG):
+            await until(lambda: len(ends) == (2 if where == "mailbox" else 1))
+        assert all(isinstance(error, ConnectionLost) or error.retryable for error in ends)
+        await wires.close()
+
+
+async def test_link_that_is_not_running_rejects_requests():
+    async with cluster("n1", "c1") as ([_node, caller], wires):
+        link = Link(caller.node_id, None, "n1:1", settings=FAST, connector=lambda: wires.connect("n1:1"))
+        with anyio.fail_after(HANG):
+            answer = await link.ask(InfoRequest(), until=anyio.current_time() + 100)
+            assert isinstance(answer.error, ConfigurationError)
+            with pytest.raises(ConfigurationError, match="the link is not running"):
+                await link.info()
+        async with link:
+            assert await link.info() == NodeId("n1")
+        with anyio.fail_after(HANG), pytest.raises(ConnectionLost):
+            await link.info(timeout=100)

@@ -1,4 +1,4 @@
-"""An actor that is asked for more than it can do: its callers are answered in time or told, and then it is over."""
+"""Overloaded actors and full nodes."""
 
 import anyio
 import pytest
@@ -6,7 +6,7 @@ import pytest
 from orbit_net.errors import OrbitError, OrbitTimeout, Overloaded
 from orbit_net.messaging import ActorSettings, LinkSettings
 from orbit_net.testing import virtual_time
-from support.cluster import Ledger, cluster
+from support.cluster import Ledger, cluster, owned_by
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -48,8 +48,7 @@ class Storm:
 @pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
 @pytest.mark.parametrize("count", [1_500, pytest.param(20_000, marks=pytest.mark.stress)])
-async def test_a_storm_is_over_with_its_callers(near, count):
-    """When the last of them has an answer or has given up, the next one has its turn at once."""
+async def test_overloaded_actor_has_no_backlog_once_its_callers_time_out(near, count):
     Slow.turns = 0
     async with virtual_time(), cluster("n1", "c1", actor=Slow, hang=3_600, settings=LinkSettings()) as (nodes, _):
         node = nodes[0 if near else 1]
@@ -66,8 +65,7 @@ async def test_a_storm_is_over_with_its_callers(near, count):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("near", [True, False])
-async def test_who_is_served_is_served_in_time(near):
-    """Asked for five times what it can do, it has most of its turns for callers who are still there at the end."""
+async def test_overloaded_actor_spends_most_turns_on_callers_that_still_wait(near):
     Slow.turns = 0
     async with virtual_time(), cluster("n1", "c1", actor=Slow, hang=3_600, settings=LinkSettings()) as (nodes, _):
         storm = Storm(nodes[0 if near else 1].ref("Slow", "a", timeout=1.0))
@@ -81,8 +79,7 @@ async def test_who_is_served_is_served_in_time(near):
 
 
 @pytest.mark.parametrize("near", [True, False])
-async def test_a_full_mailbox_says_so(near):
-    """Its callers try again while they have time; then the error tells that nothing was carried out, and why."""
+async def test_call_to_a_full_mailbox_raises_overloaded_and_does_not_run(near):
     full = ActorSettings(max_mailbox=2)
     async with virtual_time(), cluster("n1", "c1", actors=full, hang=3_600, settings=LinkSettings()) as (nodes, _):
         Ledger.gates["g"] = anyio.Event()
@@ -102,8 +99,7 @@ async def test_a_full_mailbox_says_so(near):
 
 
 @pytest.mark.parametrize("scoped", [True, False])
-async def test_a_turn_whose_caller_is_late_does_not_begin(scoped):
-    """The time travels with the invocation, that of the scopes around its caller too."""
+async def test_queued_call_does_not_start_after_its_callers_deadline(scoped):
     async with virtual_time(), cluster("n1", "c1", hang=3_600, settings=LinkSettings()) as ([node, caller], _):
         Ledger.gates["g"] = anyio.Event()
         ref = caller.ref("Ledger", "a")
@@ -122,3 +118,46 @@ async def test_a_turn_whose_caller_is_late_does_not_begin(scoped):
             Ledger.gates["g"].set()
         assert await ref.invoke("add", 1, "next") == 1
         assert Ledger.log[ref.reference] == ["begun", "next"]
+
+
+MANY = 12
+
+
+async def invoke(caller, keys, expected):
+    """Invoke one actor of each key, all at once."""
+    totals = {}
+
+    async def add(key):
+        totals[key] = await caller.ref("Ledger", key).invoke("add", 1)
+
+    async with anyio.create_task_group() as tasks:
+        for key in keys:
+            tasks.start_soon(add, key)
+    assert totals == dict.fromkeys(keys, expected)
+
+
+@pytest.mark.parametrize("where", ["another node", "the full node", "a third node"])
+@pytest.mark.parametrize("options", [{"limits": {"n1": 3}}, {"actors": ActorSettings(max_actors=3 * MANY)}], ids=str)
+async def test_actors_overflow_from_a_full_node_to_another_without_duplicates(where, options):
+    async with cluster("n1", "n2", "c1", **options) as ([full, other, asking], _):
+        caller = {"another node": other, "the full node": full, "a third node": asking}[where]
+        keys = owned_by(full, count=MANY if "limits" in options else 4 * MANY)
+        most = 3 if "limits" in options else 3 * MANY
+        for time in (1, 2, 3):
+            await invoke(caller, keys, time)
+            assert (len(full.actors), len(other.actors)) == (most, len(keys) - most)
+        await invoke(asking, keys, 4)  # who has not heard where they are
+        assert set(Ledger.log) == {caller.ref("Ledger", key).reference for key in keys}
+
+
+async def test_call_waits_for_capacity_or_times_out_when_all_nodes_are_full():
+    async with cluster("n1", "n2", "c1", limits={"n1": 1, "n2": 1}) as ([one, two, caller], _):
+        [first], [second, third, fourth] = owned_by(one), owned_by(two, count=3)
+        await invoke(caller, [first, second], 1)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(invoke, caller, [third], 1)
+            await anyio.lowlevel.checkpoint()
+            one.actors.deactivate_all()
+        assert (len(one.actors), len(two.actors)) == (1, 1)
+        with pytest.raises(OrbitTimeout):
+            await caller.ref("Ledger", fourth, timeout=0.05).invoke("add", 1)

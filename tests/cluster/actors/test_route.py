@@ -16,13 +16,11 @@ def step(target, *, attempts=0, here=A):
 
 
 @pytest.mark.parametrize("target", [None, Unicast(A), RoutedUnicast((A,))])
-def test_a_message_for_this_node_is_delivered(target):
-    """Without a target, by name, or at the end of its route."""
+def test_message_addressed_to_the_local_node_is_delivered(target):
     assert step(target) == Deliver()
 
 
-def test_a_message_for_another_node_goes_there():
-    """Straight, or to the next node of its route, with what is left of the way."""
+def test_message_for_another_node_is_forwarded_to_the_next_hop():
     assert step(Unicast(B)) == Forward(B, Unicast(B))
     assert step(RoutedUnicast((A, B, C))) == Forward(B, RoutedUnicast((B, C)))
     assert step(RoutedUnicast((A, B))) == Forward(B, Unicast(B))
@@ -32,20 +30,17 @@ def test_a_message_for_another_node_goes_there():
 @pytest.mark.parametrize(
     "targets", [(A, B, A), (B, A), (B, C, B), (A, A), tuple(NodeId(str(number)) for number in range(33))]
 )
-def test_a_loop_is_refused(targets):
-    """A route that comes back, names a node twice or is absurdly long ends here."""
+def test_looping_or_overlong_route_is_rejected(targets):
     assert isinstance(step(RoutedUnicast(targets)), Refuse)
 
 
-def test_deliveries_are_bounded():
-    """A message that was tried so often goes nowhere any more."""
+def test_message_is_rejected_after_the_maximum_number_of_deliveries():
     assert isinstance(step(Unicast(B), attempts=MAX_DELIVERIES), Refuse)
 
 
 @pytest.mark.slow
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=40))
-def test_every_route_ends(hops):
-    """Followed from node to node, any route is delivered or refused after at most as many steps as it has nodes."""
+def test_any_route_ends_in_delivery_or_rejection_within_its_length(hops):
     nodes = [NodeId(str(hop)) for hop in hops]
     here, target = NodeId("start"), RoutedUnicast(tuple(nodes))
     for _ in range(len(nodes) + 1):

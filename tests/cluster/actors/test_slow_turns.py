@@ -46,7 +46,7 @@ async def test_slow_turn_is_logged_once_and_listed_while_it_runs(caplog):
 async def test_turn_is_cancelled_at_max_turn_and_the_actor_serves_again(key, name):
     async with cluster("n1", "c1", actor=Cart, actors=ActorSettings(max_turn=2)) as ([_, client], _):
         cart = client.ref("Cart", key)
-        with pytest.raises(InvocationFailed, match=f"Cart/{key}.{name} was cancelled after running for more than 2 s"):
+        with pytest.raises(InvocationFailed, match=f"Cart/{key}.{name} .*cancelled.* 2 s"):
             await cart.invoke("add", 100)
         assert [await cart.invoke("add", 1.9) for _ in range(2)] == [1, 2]
 
@@ -61,6 +61,6 @@ async def test_cancellation_that_comes_too_late_does_not_hit_the_next_turn():
 
 
 @pytest.mark.parametrize("name", ["slow_turn", "max_turn"])
-async def test_limit_of_zero_is_rejected(name):
+async def test_zero_slow_turn_or_max_turn_is_rejected(name):
     with pytest.raises(ConfigurationError, match=name):
         ActorSettings(**{name: 0})

@@ -1,4 +1,4 @@
-"""The short way between messages of the actor stream and their bytes: it leads where the long one leads."""
+"""The fast codec of the actor stream is equivalent to the protobuf codec."""
 
 import pytest
 from hypothesis import example, given, settings
@@ -87,8 +87,7 @@ def long_way(data):
 
 @pytest.mark.slow
 @given(messages)
-def test_the_same_bytes(message):
-    """What is written is what the codec writes, and it is read as it was."""
+def test_fast_codec_writes_the_same_bytes_as_the_protobuf_codec(message):
     data = message.SerializeToString()
     assert data == CODEC.encode(message.to_proto(), MessageProto)
     assert parts(opened(WireMessage.FromString(data))) == parts(message)
@@ -97,8 +96,7 @@ def test_the_same_bytes(message):
 @pytest.mark.slow
 @settings(max_examples=500)
 @given(messages, messages, st.data())
-def test_whatever_comes(message, other, data):
-    """Bytes that were cut, changed, mixed or put together mean the same by both ways, or are refused by both."""
+def test_fast_and_protobuf_codecs_agree_on_corrupted_input(message, other, data):
     one, two = message.SerializeToString(), other.SerializeToString()
     at, to = data.draw(st.integers(0, len(one))), data.draw(st.integers(0, len(two)))
     byte = bytes([data.draw(st.integers(0, 255))])
@@ -109,8 +107,7 @@ def test_whatever_comes(message, other, data):
 @pytest.mark.once
 @pytest.mark.parametrize("method", ["debit", "m" * 300])
 @pytest.mark.parametrize("arguments", ["", "[1]", "x" * 300])
-def test_most_are_read_the_short_way(method, arguments):
-    """Invocations and values are, whatever their size: otherwise all this would be for nothing."""
+def test_invocations_and_results_of_any_size_take_the_fast_decode_path(method, arguments):
     content = Invocation(AddressableReference("Account", StringKey("42")), method, arguments)
     for said in (content, InvocationValue(arguments)):
         message = WireMessage(700_000, said, NodeId("a"), Unicast(NodeId("b")), 1, 30_000, 2**50, "10.0.0.1")
@@ -119,8 +116,7 @@ def test_most_are_read_the_short_way(method, arguments):
 
 @given(st.integers(-(2**63), 2**63 - 1))
 @example(0)
-def test_withdrawals(number):
-    """A question is withdrawn by its number alone."""
+def test_withdrawal_encodes_as_only_a_message_id_and_a_flag(number):
     message = WireMessage.withdrawal(number)
     data = message.SerializeToString()
     assert data == CODEC.encode(MessageProto(message_id=number, withdrawn=True), MessageProto)
@@ -146,8 +142,7 @@ class Watching:
 
 
 @pytest.mark.anyio
-async def test_whoever_looks_on_sees_protobuf():
-    """Interceptors on either side see the messages that the service has, and invocations work with them."""
+async def test_interceptors_see_protobuf_messages_instead_of_fast_path_objects():
     asking, asked = Watching(), Watching()
     async with cluster("n1", "c1", interceptors=[asking]) as ([node, caller], wires):
         async with Server([node.service], interceptors=[asked]) as server:
@@ -158,8 +153,7 @@ async def test_whoever_looks_on_sees_protobuf():
 
 
 @pytest.mark.anyio
-async def test_a_codec_of_the_users_is_asked():
-    """A server whose codec is another one than ours gives it the messages that it knows."""
+async def test_custom_server_codec_bypasses_the_fast_path():
     types = set()
 
     class Careful(Codec):

@@ -66,7 +66,7 @@ async def test_union_member_keeps_its_class_in_a_deployment_and_a_rollback(deplo
     assert await get(await deploy(old)) == [Charge(100), Refund(30, "damaged"), Charge(1)]
 
 
-async def test_record_without_tags_is_read_by_its_exact_fields(deploy, store):
+async def test_untagged_stored_union_value_is_matched_by_its_exact_fields(deploy, store):
     store.put("Box", {"format": 1, "schema": 1, "state": {"value": [{"amount": 1}, {"amount": 2, "reason": "x"}]}})
     wide = make_dataclass("Charge", [("amount", int), ("reason", str, ""), ("note", str, "")])
     assert await get(await deploy(holder(list[wide | Refund]))) == [wide(1), Refund(2, "x")]
@@ -81,7 +81,7 @@ async def test_record_without_tags_is_read_by_its_exact_fields(deploy, store):
     assert await get(await deploy(kind)) == [NewCharge(1), Refund(2, "x")]
 
 
-async def test_tags_are_beside_the_state_unless_the_first_member_would_take_the_value(deploy, store):
+async def test_union_tags_are_stored_outside_the_state_unless_the_value_is_ambiguous(deploy, store):
     await put(await deploy(holder(list[Charge | Refund])), [Charge(1), Refund(2, "x")])
     stored = store.document("Box")
     assert stored["state"] == {"value": [{"amount": 1}, {"amount": 2, "reason": "x"}]}
@@ -90,7 +90,7 @@ async def test_tags_are_beside_the_state_unless_the_first_member_would_take_the_
     assert store.document("Box")["state"] == {"value": [{"amount": 2, "reason": "y", "$type": "Refund"}]}
 
 
-async def test_upgrade_may_move_a_member_or_turn_it_into_another(deploy):
+async def test_state_upgrade_may_reorder_or_convert_union_members(deploy):
     def upgrade_state(cls, data, version):
         data["value"][0]["reason"] = "converted"
         return {"value": data["value"][::-1]}
@@ -102,13 +102,13 @@ async def test_upgrade_may_move_a_member_or_turn_it_into_another(deploy):
 
 
 @pytest.mark.parametrize("annotation", [Charge, Charge | int])
-async def test_member_that_the_class_lacks_is_an_error(deploy, annotation):
+async def test_loading_a_union_member_that_the_class_no_longer_has_fails(deploy, annotation):
     await put(await deploy(holder(Charge | Refund)), Refund(2, "x"))
     with pytest.raises(InvocationFailed, match=r"state\.value: .*written as 'Refund'.*@stored_as\('Refund'\)"):
         await get(await deploy(holder(annotation)))
 
 
-async def test_members_inside_containers_and_named_tuples_keep_their_class(deploy):
+async def test_stored_union_of_containers_and_named_tuples_keeps_each_class(deploy):
     point, size = (NamedTuple(name, [("x", int), ("y", int)]) for name in ("Point", "Size"))
     actor = await deploy(holder(list[NewCharge] | list[Refund] | point | size))
     for value in ([Refund(1, "x")], [NewCharge(1, "x")], size(1, 2)):
@@ -200,7 +200,7 @@ class NewPoint(NamedTuple):
     y: int = 7
 
 
-async def test_named_tuple_and_typed_dict_may_gain_a_field(deploy):
+async def test_stored_named_tuple_and_typed_dict_may_gain_a_field_between_versions(deploy):
     row, new_row = TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int}, total=False)
     old, new = holder(tuple[list[Point], row]), holder(tuple[list[NewPoint], new_row])
     await put(await deploy(old), ([Point(1)], {"a": 1}))
@@ -272,7 +272,7 @@ async def test_old_node_stores_the_unknown_fields_of_a_new_callers_argument(virt
 
 @pytest.mark.parametrize("from_0_2_0", [False, True])
 @pytest.mark.parametrize("caller", [Payment, NewPayment])
-async def test_repeated_key_is_recognised_after_a_class_gains_a_field(virtual_time, store, caller, from_0_2_0):
+async def test_idempotency_key_is_recognised_after_a_class_gains_a_field(virtual_time, store, caller, from_0_2_0):
     async with nodes(account(Payment), store=store) as both:
         assert await both.client.actor(account(Payment), idempotency_key="k").pay(Payment(5)) == 1
     if from_0_2_0:
@@ -287,7 +287,7 @@ async def test_repeated_key_is_recognised_after_a_class_gains_a_field(virtual_ti
                 await keyed.pay(other)
 
 
-async def test_repeated_key_is_recognised_after_a_rollback(deploy):
+async def test_idempotency_key_is_recognised_after_a_code_rollback(deploy):
     new = await deploy(account(NewPayment, express=True), idempotency_key="k")
     assert await new.pay(NewPayment(5), express=False) == 1
     with pytest.raises(InvocationFailed, match="already used"):

@@ -196,7 +196,7 @@ CACHE = """
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_cache_of_the_state_object_is_found(virtual_time, monkeypatch):
+async def test_reload_comparison_detects_an_injected_state_caching_bug(virtual_time, monkeypatch):
     """The cache is dropped by a turn that reads the state and fails, and so only kept references show it."""
     mutate(monkeypatch, TurnContext, "_read_state", "self.unknown = state.unknown", CACHE.lstrip())
     keep = "vars(actor)['cached'] = changed or document.state, state.value\n    return document if"

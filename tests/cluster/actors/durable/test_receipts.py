@@ -33,7 +33,7 @@ def retry(slot, sequence, sent, **more):
     return Header(slot, sequence, sent, repeated=True, **more)
 
 
-def test_slot_replays_its_last_call_and_rejects_older_ones():
+def test_receipt_slot_replays_its_last_call_and_rejects_older_ones():
     receipts = saved(Receipts(), Header("a", 5, NOW))
     assert outcome(receipts, retry("a", 5, NOW)) == InvocationValue("1")
     assert outcome(receipts, retry("a", 6, NOW)) is None
@@ -54,20 +54,20 @@ def test_retry_is_in_doubt_if_its_receipt_or_result_was_dropped():
 
 
 @pytest.mark.parametrize("text", ["a", '"\\\n\0', "é\ud800"])
-def test_any_key_and_result_is_read_as_it_was_written(text):
+def test_receipts_round_trip_keys_and_results_with_special_characters(text):
     receipts = saved(Receipts(), Header(text, 1, NOW, key=text), json.dumps(text))
     assert reloaded(receipts) == receipts
     assert json.loads(outcome(reloaded(receipts), Header(key=text)).value) == text
     assert read_header(Header(text, 1, NOW).text()) == Header(text, 1, NOW)
 
 
-def test_size_of_a_result_is_counted_in_utf8():
+def test_receipt_result_size_limit_counts_utf8_bytes():
     fits, too_large = (saved(Receipts(), Header(key="k"), json.dumps("é" * count)) for count in (8_000, 8_200))
     assert json.loads(outcome(reloaded(fits), Header(key="k")).value) == "é" * 8_000
     assert "too large" in outcome(too_large, Header(key="k")).description
 
 
-def test_large_results_are_dropped_before_their_keys():
+def test_receipts_evict_large_results_before_their_idempotency_keys():
     receipts, result = Receipts(), json.dumps("x" * 10_000)
     for number in range(50):
         receipts = saved(receipts, Header(key=str(number)), result)
@@ -78,7 +78,7 @@ def test_large_results_are_dropped_before_their_keys():
 
 @pytest.mark.parametrize("later_call", [False, True])
 @pytest.mark.parametrize(("others", "now"), [(256, NOW), (1, NOW + 120_000)])
-def test_delayed_first_attempt_does_not_apply_after_its_retrys_receipt_was_dropped(others, now, later_call):
+def test_delayed_first_attempt_is_not_applied_after_receipt_eviction(others, now, later_call):
     receipts = saved(Receipts(), retry("a", 1, NOW))
     if later_call:
         receipts = saved(receipts, Header("a", 2, NOW))

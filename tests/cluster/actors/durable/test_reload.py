@@ -44,7 +44,7 @@ def fail():
     raise InvocationFailed("not allowed")
 
 
-async def test_failed_turn_leaves_nothing_through_a_kept_reference_or_a_shared_object(actor_cluster, caplog):
+async def test_failed_turn_cannot_change_state_through_a_retained_reference(actor_cluster, caplog):
     kind = type("Users", (Users,), {})  # the warning is logged once for each class
     cluster, shared = await actor_cluster(kind), ["read"]
     ann, bob = cluster.actor(kind, "ann"), cluster.actor(kind, "bob")
@@ -57,7 +57,7 @@ async def test_failed_turn_leaves_nothing_through_a_kept_reference_or_a_shared_o
     assert "Users keeps a part of its state in self.roles" in caplog.text
 
 
-async def test_default_that_a_factory_shares_is_copied(actor_cluster):
+async def test_shared_default_factory_value_is_copied_for_each_actor(actor_cluster):
     cluster = await actor_cluster(Users)
     await run(cluster.actor(Users, "ann"), lambda self: self.state.granted.append("admin"))
     assert await run(cluster.actor(Users, "bob"), lambda self: self.state.granted) == BASIC == ["read"]
@@ -71,7 +71,7 @@ async def test_default_that_a_factory_shares_is_copied(actor_cluster):
         (lambda state: state.labels.append("a"), "labels"),
     ],
 )
-async def test_attribute_that_is_not_a_field_fails_the_turn(actor_cluster, change, name):
+async def test_setting_an_undeclared_state_attribute_fails_the_turn(actor_cluster, change, name):
     ann = (await actor_cluster(Users)).actor(Users, "ann")
     with pytest.raises(InvocationFailed, match=rf"nothing was saved.*state\.{name}: it is not a field of User"):
         await run(ann, lambda self: change(self.state))
@@ -124,7 +124,7 @@ def holder(annotation):
     ],
     ids=lambda one: getattr(one, "__name__", ""),
 )
-async def test_value_that_would_be_read_differently_fails_the_turn(actor_cluster, annotation, value, reason):
+async def test_state_value_that_would_not_round_trip_fails_the_turn(actor_cluster, annotation, value, reason):
     kind = holder(annotation)
     actor = (await actor_cluster(kind)).actor(kind)
     with pytest.raises(InvocationFailed, match=rf"nothing was saved.*state\.value.*{reason}"):
@@ -203,7 +203,7 @@ class Derived:
         self.items[-1].parent = self
 
 
-async def test_attributes_that_a_constructor_derives_are_allowed_unless_a_turn_changes_them(actor_cluster):
+async def test_derived_state_attributes_are_allowed_unless_a_turn_changes_them(actor_cluster):
     kind = scripted(Derived)
     cluster = await actor_cluster(kind)
     await run(cluster.actor(kind), lambda self: (self.state.total, self.state.add(2)))
@@ -275,7 +275,7 @@ async def test_generated_default_is_saved_by_the_first_turn_that_sees_it(actor_c
     assert (await cluster.actor(Order).identify(), len(store.commits)) == (first, 1)
 
 
-async def test_state_may_have_512_kib_of_utf8(actor_cluster):
+async def test_actor_state_is_limited_to_512_kib_of_utf8(actor_cluster):
     kind, store = holder(str), ScriptedStore()
     actor = (await actor_cluster(kind, store=store)).actor(kind)
     await run(actor, lambda self: setattr(self.state, "value", "é" * 262_100))
@@ -284,7 +284,7 @@ async def test_state_may_have_512_kib_of_utf8(actor_cluster):
         await run(actor, lambda self: setattr(self.state, "value", "é" * 262_200))
 
 
-async def test_default_that_is_often_the_same_is_saved_by_a_read(actor_cluster):
+async def test_random_default_value_is_persisted_by_a_read_only_turn(actor_cluster):
     random = Random(1)
     kind = scripted(make_dataclass("Trial", [("group", str, field(default_factory=lambda: random.choice("AB")))]))
     cluster = await actor_cluster(kind)
@@ -298,14 +298,14 @@ async def test_default_that_is_often_the_same_is_saved_by_a_read(actor_cluster):
 
 
 @pytest.mark.parametrize("number", [1, Decimal(1), 1.0], ids=repr)
-async def test_number_keeps_its_member_of_a_union(actor_cluster, number):
+async def test_stored_number_keeps_its_type_in_a_numeric_union(actor_cluster, number):
     kind = scripted(make_dataclass("Sum", [("total", (float if type(number) is float else Decimal) | int, 0)]))
     actor = (await actor_cluster(kind)).actor(kind)
     await run(actor, lambda self: setattr(self.state, "total", number))
     assert await run(actor, lambda self: type(self.state.total)) is type(number)
 
 
-async def test_time_with_a_zone_is_rejected_as_a_key(actor_cluster):
+async def test_time_with_a_zone_is_rejected_as_a_state_dict_key(actor_cluster):
     kind = scripted(make_dataclass("Hours", [("open", dict[time, int], field(default_factory=dict))]))
     with pytest.raises(InvocationFailed, match=r"state.open\[key\]: the time would lose its time zone"):
         await run(

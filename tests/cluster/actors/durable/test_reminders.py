@@ -135,7 +135,7 @@ async def test_unreadable_and_foreign_actors_do_not_block_other_reminders(actor_
 
 
 @pytest.mark.parametrize("kind", ["reminder", "timer"])
-async def test_failed_turn_schedules_nothing(actor_cluster, kind):
+async def test_failed_turn_schedules_no_timer_or_reminder(actor_cluster, kind):
     alarm = (await actor_cluster(Alarm)).actor(Alarm)
     with pytest.raises(InvocationFailed):
         await alarm.start(kind, 1, fail=True)
@@ -210,7 +210,7 @@ async def test_scheduled_transaction_that_outlasts_its_lock_gets_more_time(actor
     assert await cluster.actor(Wallet, "ann").balance() == 2
 
 
-async def test_participant_without_a_record_starts_its_timer(actor_cluster):
+async def test_transaction_participant_without_stored_state_starts_its_timer(actor_cluster):
     cluster = await actor_cluster(Slow, Alarm)
     await cluster.actor(Slow).start_timer_of("new")
     await anyio.sleep(2)
@@ -257,7 +257,7 @@ def test_clock_that_is_wrongly_set_back_does_not_make_a_reminder_fire_early():
     assert in_1970.corrected(now + 1) == reminder
 
 
-async def test_reminder_may_be_overdue_and_have_a_mangled_name(actor_cluster):
+async def test_overdue_reminder_with_a_name_mangled_method_fires(actor_cluster):
     class Late(Wallet):
         async def start(self) -> None:
             self.set_reminder("late", self.__pay, after=timedelta(seconds=-1))

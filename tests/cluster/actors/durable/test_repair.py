@@ -97,7 +97,7 @@ async def test_repair_runs_between_earlier_and_later_calls_and_is_not_overwritte
     assert hooked.events == ["create", "activate", "deactivate", "create", "activate"]
 
 
-async def test_repair_is_not_failed_with_the_activation_that_it_meets(hooked):
+async def test_state_repair_succeeds_although_a_concurrent_activation_fails(hooked):
     async with nodes(hooked) as both, anyio.create_task_group() as tasks:
         both.store.put("Hooked/ann", {"format": 1, "schema": 1, "state": {"balance": "13"}})
 
@@ -268,7 +268,7 @@ async def test_rejected_repair_names_the_cause_and_changes_nothing(change, statu
         assert cause in outcome.reason
 
 
-async def test_put_upgrades_an_older_schema():
+async def test_state_put_upgrades_a_document_of_an_older_schema():
     async with nodes(Ledger) as both:
         await repair(both.host, "Ledger/a", put({"old": 5}, schema=1, if_version=0))
         document = both.store.document("Ledger/a")
@@ -306,7 +306,7 @@ async def test_repair_keeps_the_idempotency_keys(change, archived):
         assert await both.host.actor(Echo, "ann").add(1) == "1"
 
 
-async def test_put_keeps_reminders_and_cancel_and_delete_remove_them_from_the_index():
+async def test_state_put_keeps_reminders_while_cancel_and_delete_remove_them():
     async with nodes() as both:
         for key in ("put", "cancel", "delete"):
             await both.host.actor(Wallet, key).deposit(1)
@@ -320,7 +320,7 @@ async def test_put_keeps_reminders_and_cancel_and_delete_remove_them_from_the_in
         assert (await repair(both.host, "Wallet/delete", DELETE)).status == "NOT_FOUND"
 
 
-async def test_unreadable_reminder_can_be_cancelled_and_is_not_lost_by_cancelling_another():
+async def test_corrupt_reminder_must_be_cancelled_before_other_reminders():
     async with nodes() as both:
         await both.host.actor(Wallet, "ann").promise(5)
         document = both.store.document("Wallet/ann")
@@ -346,7 +346,7 @@ async def test_repair_reads_again_after_a_conflict_and_reports_an_unknown_outcom
         assert "may or may not" in (await repair(both.host, "Wallet/ann", DELETE)).reason
 
 
-async def test_repair_is_rejected_from_clients_and_from_handles():
+async def test_state_repair_is_rejected_from_clients_and_actor_references():
     async with nodes() as both:
         await both.host.actor(Wallet, "ann").deposit(1)
         with pytest.raises(InvocationFailed, match="only cluster members"):
@@ -367,7 +367,7 @@ class Alarm(Actor[Purse]):
             raise InvocationFailed(reason * 1_000) if reason else ValueError("s3cret")
 
 
-async def test_reminder_keeps_what_a_caller_would_get_of_its_last_failure_until_it_succeeds(actor_cluster):
+async def test_reminder_records_its_last_failure_until_it_succeeds(actor_cluster):
     cluster = await actor_cluster(Alarm, store=(store := ScriptedStore()))
     await cluster.actor(Alarm, "private").start(1, "")
     await cluster.actor(Alarm, "many").start(20, "é", 524_288 - 2_900)  # with the failures, it exceeds the limit

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.anyio
 ONE = Decimal(1)
 
 
-async def test_repeated_key_returns_the_stored_result_for_a_day(actor_cluster):
+async def test_repeated_idempotency_key_returns_the_stored_result_for_a_day(actor_cluster):
     cluster = await actor_cluster(Wallet)
     assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(ONE) == 1
     await cluster.restart(downtime=23 * 3600)
@@ -50,7 +50,7 @@ async def test_nested_call_of_a_repeated_turn_applies_once(actor_cluster):
     assert [await cluster.actor(Wallet, name).balance() for name in ("ann", "bob")] == [4, 1]
 
 
-async def test_failure_of_a_keyed_call_rules_out_its_earlier_attempt(actor_cluster):
+async def test_failed_idempotent_call_blocks_the_late_commit_of_an_earlier_attempt(actor_cluster):
     store = ScriptedStore()
     cluster = await actor_cluster(Wallet, store=store)
     store.script = [CommitUnknown()]
@@ -98,7 +98,7 @@ async def test_sequential_calls_leave_one_receipt(actor_cluster):
     assert len(json.loads(store.records["Wallet/ann"].data)["slots"]["receipts"]) == 1
 
 
-async def test_key_needs_an_actor_with_state(actor_cluster):
+async def test_idempotency_key_is_rejected_if_empty_or_the_actor_is_not_durable(actor_cluster):
     cluster = await actor_cluster(Wallet)
     with pytest.raises(ConfigurationError, match="1 to 256"):
         cluster.actor(Wallet, idempotency_key="")
@@ -147,7 +147,7 @@ class Order(Actor[Total]):
         await self.actor(Order, "inner").reserve_all(count)
 
 
-async def test_repetition_never_reuses_a_nested_call_with_other_arguments(actor_cluster):
+async def test_retried_turn_fails_if_its_nested_call_has_different_arguments(actor_cluster):
     cluster = await actor_cluster(Order, Stock)
     keyed = cluster.actor(Order, idempotency_key="k")
     with pytest.raises(InvocationFailed, match="declined"):
@@ -160,7 +160,7 @@ async def test_repetition_never_reuses_a_nested_call_with_other_arguments(actor_
 
 
 @pytest.mark.parametrize("state_changes", [False, True])
-async def test_same_repetition_may_make_new_timestamps_and_ids_but_no_other_amount(actor_cluster, state_changes):
+async def test_retried_nested_call_may_differ_only_in_timestamps_and_uuids(actor_cluster, state_changes):
     store = ScriptedStore()
     cluster = await actor_cluster(Order, Stock, store=store)
     keyed, store.script = (
@@ -195,7 +195,7 @@ async def with_many_keys(actor_cluster, store, count):
 @pytest.mark.parametrize(
     ("method", "count"), [("reserve_all", 6), pytest.param("relay", 30, marks=pytest.mark.slow)], ids=["few", "most"]
 )
-async def test_receipts_do_not_use_up_the_size_of_a_transaction(actor_cluster, method, count):
+async def test_receipts_are_archived_so_that_a_transaction_fits_the_commit_limit(actor_cluster, method, count):
     store = ScriptedStore()
     cluster = await with_many_keys(actor_cluster, store, count)
     for _ in range(2):

@@ -129,7 +129,7 @@ async def test_store_outage_is_not_taken_for_missing_state(actor_cluster, store)
         ({"format": 1, "schema": 1, "state": {"balance": "secret"}}, "state.balance: the str is not a valid Decimal"),
     ],
 )
-async def test_unreadable_state_is_an_error(actor_cluster, store, document, reason):
+async def test_call_fails_without_writing_if_the_stored_state_is_unreadable(actor_cluster, store, document, reason):
     store.put("Wallet/ann", document)
     with pytest.raises(InvocationFailed, match=f"cannot be read.*{reason}"):
         await (await actor_cluster(Wallet, store=store)).actor(Wallet, "ann").deposit(Decimal(1))
@@ -178,7 +178,7 @@ class Careless(Wallet):
         self.state.notes.append("x" * 2**20)
 
 
-async def test_changes_of_hooks_are_saved(actor_cluster):
+async def test_state_changes_in_activation_and_deactivation_hooks_are_saved(actor_cluster):
     one = (await actor_cluster(Careless)).actor(Careless, 7)
     assert await one.notes() == ["wallet 7", "up"]
     assert await one.notes() == ["wallet 7", "up", "down", "up"]

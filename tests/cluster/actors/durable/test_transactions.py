@@ -71,7 +71,7 @@ async def test_transfer_is_one_commit_and_is_visible_when_acknowledged(funded, s
     assert anyio.current_time() == started  # no lock had to expire
 
 
-async def test_nested_transaction_joins_and_sees_earlier_writes(funded):
+async def test_nested_transaction_joins_the_outer_one_and_sees_its_writes(funded):
     cluster = await funded()
     with pytest.raises(InvocationFailed, match="changed my mind"):
         await cluster.actor(Bank).chain(fail=True)
@@ -81,7 +81,7 @@ async def test_nested_transaction_joins_and_sees_earlier_writes(funded):
     assert await balances(cluster) == [9, 12]
 
 
-async def test_caught_error_of_a_participant_aborts(funded):
+async def test_participant_error_aborts_the_transaction_even_if_caught(funded):
     cluster = await funded()
     with pytest.raises(TransactionAborted, match="insufficient funds") as caught:
         await cluster.actor(Wallet, "ann").pay(["bob", "cy"], -ONE, catch=True)
@@ -89,7 +89,7 @@ async def test_caught_error_of_a_participant_aborts(funded):
     assert await balances(cluster) == [10, 10]
 
 
-async def test_abandoned_call_aborts_and_its_lock_expires(funded):
+async def test_cancelled_participant_call_aborts_the_transaction(funded):
     cluster = await funded()
     with pytest.raises(TransactionAborted, match="cancelled"):
         await cluster.actor(Bank).impatient()
@@ -111,7 +111,7 @@ async def test_opposite_transfers_all_succeed_and_readers_see_a_constant_total(f
     assert await balances(cluster) == [6, 14]
 
 
-async def test_cycle_through_an_ordinary_turn_is_resolved(funded):
+async def test_transaction_and_plain_turn_that_wait_for_each_other_both_finish(funded):
     cluster = await funded()
     async with anyio.create_task_group() as group:
         group.start_soon(cluster.actor(Wallet, "ann").pay, ["cy", "bob"], ONE, 0.1)
@@ -120,7 +120,7 @@ async def test_cycle_through_an_ordinary_turn_is_resolved(funded):
     assert await balances(cluster, ["ann", "bob", "cy"]) == [8, 10, 2]
 
 
-async def test_read_only_transaction_checks_and_writes_nothing(funded, store):
+async def test_read_only_transaction_validates_versions_without_writing(funded, store):
     assert await (await funded()).actor(Bank).total(["ann", "bob"]) == 20
     assert [write.data for write in store.commits[0]] == [None, None]
 
@@ -148,12 +148,12 @@ async def test_failed_commit_is_reported_and_a_late_one_applies_as_a_whole(funde
         assert await balances(cluster) == [9, 11]
 
 
-async def test_too_many_actors_are_rejected(funded):
+async def test_transaction_with_more_than_32_actors_is_rejected(funded):
     with pytest.raises(InvocationFailed, match="33 actors; the limit is 32"):
         await (await funded()).actor(Bank).total([str(number) for number in range(33)])
 
 
-async def test_transfer_to_itself_is_rejected(funded):
+async def test_transaction_that_calls_its_own_actor_is_rejected_as_reentrant(funded):
     with pytest.raises(InvocationFailed, match="not re-entrant"):
         await (await funded()).actor(Wallet, "ann").pay(["ann"], ONE)
 
@@ -179,7 +179,7 @@ async def test_peer_that_joins_after_connecting_may_run_transactions(virtual_tim
         assert "Wallet/ann" in await both.client.invoke(call, timeout=1)
 
 
-async def test_authorize_is_not_asked_about_the_runtimes_methods_if_a_node_calls_them(virtual_time):
+async def test_runtime_methods_bypass_authorize_only_when_a_node_calls_them(virtual_time):
     reference = AddressableReference("Wallet", key_of("ann"))
     remind, release = Invocation(reference, REMIND, "[]"), DurableInvocation(reference, RELEASE, "[]", header="[]")
     security = ClusterSecurity(identify=lambda peer: both.client.node_id, authorize=lambda what: "denied")

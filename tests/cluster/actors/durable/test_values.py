@@ -93,7 +93,7 @@ def test_invalid_json_values_are_rejected_with_their_path():
             Converters().of(annotation).decode(given)
 
 
-def test_values_that_would_be_read_differently_are_not_written():
+def test_encoder_rejects_values_that_would_not_round_trip():
     for annotation, value in [
         (str | Decimal, Decimal(1)),
         (float, float("nan")),
@@ -175,7 +175,7 @@ def test_compiled_converter_agrees_with_the_general_one(stored):
     assert len(results) > 50
 
 
-def test_short_header_is_checked_like_a_long_one():
+def test_short_and_long_call_headers_are_validated_alike():
     for items in product(["a", "a" * 257, 1], *[[0, 5, -1, 2**63, True, "1"]] * 2):
         found = []
         for text in (json.dumps(items), json.dumps([*items, False])):

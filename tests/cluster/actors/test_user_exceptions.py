@@ -1,4 +1,4 @@
-"""However a user's code ends, its invocation ends with it, and nothing else does: hooks times ways of ending."""
+"""Isolation of every kind of exception that actors, callbacks and directories raise."""
 
 from contextlib import asynccontextmanager
 
@@ -88,8 +88,7 @@ def swap(node):
 
 @pytest.mark.parametrize("name", CONTAINED)
 @pytest.mark.parametrize("hook", HOOKS)
-async def test_what_an_actor_raises_ends_its_invocation_and_nothing_else(hook, name, caplog):
-    """Its caller gets InvocationFailed without the text, other actors and the node live on, one record is written."""
+async def test_exception_in_any_actor_hook_fails_only_that_invocation(hook, name, caplog):
     Wild.where, Wild.raised = hook, await ending(name)
     told = name == "refusal" and hook in ("method", "value")
     async with cluster("n1", "c1", actor=Wild) as ([node, caller], _):
@@ -114,8 +113,7 @@ async def test_what_an_actor_raises_ends_its_invocation_and_nothing_else(hook, n
 
 
 @pytest.mark.parametrize("given", [object(), {1, 2}, float("nan"), b"x", "\ud800"], ids=lambda it: type(it).__name__)
-async def test_a_value_that_is_no_json(given, caplog):
-    """It is a failure of the invocation, near and far; text that JSON can write arrives."""
+async def test_unserializable_actor_result_fails_the_invocation(given, caplog):
     Wild.where, Wild.given = "method", given
     async with cluster("n1", "c1", actor=Wild) as (nodes, _):
         for node in nodes:
@@ -127,8 +125,7 @@ async def test_a_value_that_is_no_json(given, caplog):
 
 
 @pytest.mark.parametrize("reason", [5, None, b"x", "x" * 5_000_000, "\ud800"], ids=lambda reason: repr(reason)[:10])
-async def test_a_reason_that_cannot_be_told_as_it_is(reason):
-    """A reason that is no text, too long or cannot be encoded ends its invocation and not the stream."""
+async def test_oversized_or_invalid_failure_reason_does_not_break_the_stream(reason):
     Wild.where, Wild.raised = "method", InvocationFailed(reason)
     async with cluster("n1", "c1", actor=Wild) as ([_, caller], _):
         with pytest.raises(InvocationFailed) as caught:
@@ -139,8 +136,7 @@ async def test_a_reason_that_cannot_be_told_as_it_is(reason):
 
 
 @pytest.mark.parametrize("made", [None, object(), 5], ids=lambda made: type(made).__name__)
-async def test_a_factory_that_makes_no_actor(made, caplog):
-    """The invocation fails, and is logged."""
+async def test_factory_that_returns_a_non_actor_fails_the_invocation(made, caplog):
     async with cluster("n1", actor=Wild) as ([node], _):
         node.register(Wild, name="None", factory=lambda reference: made)
         node.directory.add(NodeInfo(NodeId("n1"), "n1", 1, NodeCapabilities(("Wild", "None"))))
@@ -151,8 +147,7 @@ async def test_a_factory_that_makes_no_actor(made, caplog):
 @pytest.mark.parametrize("error", PROGRAM)
 @pytest.mark.parametrize("wrapped", [False, True])
 @pytest.mark.parametrize("hook", HOOKS)
-async def test_the_programs_own_leaves_the_nodes_block_once(hook, wrapped, error):
-    """KeyboardInterrupt and SystemExit come out of the block of the node, as themselves, when all is closed."""
+async def test_exit_exception_in_an_actor_propagates_out_of_the_node_context(hook, wrapped, error):
     raised = error()
     Wild.where, Wild.raised = hook, BaseExceptionGroup("group", [raised]) if wrapped else raised
     here = NodeInfo(NodeId("n1"), "n1", 1, NodeCapabilities(("Wild",)))
@@ -214,8 +209,7 @@ async def asked(channel, methods):
 
 
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type", "no coroutine"])
-async def test_what_a_services_function_does_ends_one_invocation(name, caplog):
-    """The other invocations of the stream are answered, and so is the next stream."""
+async def test_exception_in_the_invoke_callback_fails_only_that_invocation(name, caplog):
     error = None if name in ("wrong type", "no coroutine") else await ending(name)
 
     async def invoke(request):
@@ -242,8 +236,7 @@ async def test_what_a_services_function_does_ends_one_invocation(name, caplog):
 
 
 @pytest.mark.parametrize("error", PROGRAM)
-async def test_the_programs_own_leaves_the_servers_block(error):
-    """What a service's function raises for the program comes out of the server's block once, as itself."""
+async def test_exit_exception_in_the_invoke_callback_propagates_out_of_the_server(error):
     raised = error()
 
     async def invoke(request):
@@ -260,9 +253,7 @@ async def test_the_programs_own_leaves_the_servers_block(error):
 
 
 @pytest.mark.parametrize("value", ["{", "NaN", "1e999", "[" * 200 + "]" * 200, "[" * 100_000])
-async def test_json_that_another_node_broke_is_an_error_of_ours(value):
-    """A peer's value that is no JSON ends its invocation with a DecodeError."""
-
+async def test_invalid_json_result_from_a_peer_raises_decode_error(value):
     async def invoke(request):
         return value
 
@@ -311,8 +302,7 @@ class WildDirectory(StaticNodeResolver):
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type"])
 @pytest.mark.parametrize("where", ["resolve_node", "resolve_addressable", "cached_owner", "release"])
 @pytest.mark.parametrize("near", [True, False])
-async def test_what_a_directory_raises_ends_the_question(where, name, near, caplog):
-    """An invocation that needs its answer fails with a ClusterError or is answered by other ways; nothing else ends."""
+async def test_directory_exception_fails_only_the_invocation_that_needs_the_lookup(where, name, near, caplog):
     nodes = [NodeInfo(NodeId("n1"), "n1", 1, NodeCapabilities(("Wild",)))]
     directory = WildDirectory(nodes)
     error = None if name == "wrong type" else await ending(name)
@@ -338,8 +328,7 @@ async def test_what_a_directory_raises_ends_the_question(where, name, near, capl
 
 
 @pytest.mark.parametrize("name", CONTAINED)
-async def test_one_subscriber_keeps_no_other_out(name, caplog):
-    """What a subscriber of a directory raises is logged; the others hear all, and whoever told goes on."""
+async def test_failing_directory_subscriber_does_not_block_other_subscribers(name, caplog):
     nodes = [NodeInfo(NodeId(key), key, 1) for key in ("n1", "n2")]
     directory, heard, error = StaticNodeResolver(nodes, local=NodeId("n1")), [], await ending(name)
 

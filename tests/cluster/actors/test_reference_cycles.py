@@ -1,4 +1,4 @@
-"""What an invocation leaves behind is free when it ends, however it ends."""
+"""Invocations leave no reference cycles, however they end."""
 
 from contextlib import suppress
 
@@ -53,8 +53,7 @@ async def _go_late(ref):
 @pytest.mark.cpython
 @pytest.mark.parametrize("end", [_fail, _crash, _refuse, _misuse, _cancel, _time_out, _go_late])
 @pytest.mark.parametrize("near", [True, False])
-async def test_invocations_leave_no_cycles(end, near):
-    """Failed, refused, cancelled and timed out, on one node and over a link."""
+async def test_failed_invocations_leave_no_reference_cycles(end, near):
     async with cluster("n1", "c1") as ([node, caller], _):
         Ledger.gates["g"] = anyio.Event()
         Ledger.gates["g"].set()

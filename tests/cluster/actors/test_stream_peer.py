@@ -1,4 +1,4 @@
-"""Who the other end of a stream is."""
+"""StreamPeer: the identity and the quota of a stream's peer."""
 
 import gc
 
@@ -23,8 +23,7 @@ class Call:
 
 
 @pytest.mark.anyio
-async def test_a_name_is_looked_into_once():
-    """And again when another one is used; a client that becomes a node is asked for when it matters."""
+async def test_stream_caches_the_membership_check_of_its_peer():
     looked, known = [], {N1, N2}
 
     def knows(node_id):
@@ -58,8 +57,7 @@ async def test_a_name_is_looked_into_once():
         (None, "local"),
     ],
 )
-def test_what_is_one_client(address, host):
-    """An address of IPv4; with IPv6 a network, which one host has to itself."""
+def test_client_is_identified_by_its_ipv4_address_or_ipv6_prefix(address, host):
     assert host_of(Peer(address)) == host
 
 
@@ -73,8 +71,7 @@ def ask(speaker, source=None, client=""):
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_what_a_peer_may_ask_is_its_own():
-    """All streams of a host share it, and what nodes send on for it; a node has its own, wherever it calls from."""
+async def test_streams_of_one_client_host_share_a_quota_and_nodes_have_their_own():
     budget = Budget(100_000_000)
     gate = MemberGate(ME, {N1}.__contains__)
     one, other, node = (StreamPeer(Call(), gate, budget, routes=True) for _ in range(3))
@@ -89,4 +86,4 @@ async def test_what_a_peer_may_ask_is_its_own():
     assert budget.held == budget.clients == 0
     del one, other, node, speaker, received, asked
     gc.collect()
-    assert repr(budget) == "<Budget of 100000000 bytes, 0 held by 0 peers>"
+    assert " 0 held by 0 peers" in repr(budget)

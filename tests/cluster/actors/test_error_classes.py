@@ -72,7 +72,9 @@ class Durable(Actor[Purse], Plain):
         (["careless"], Careless, "no constructor", False),
     ],
 )
-async def test_error_keeps_its_class_and_reason(caplog, kind, method, names, raised, reason, is_logged):
+async def test_actor_error_reaches_the_caller_with_its_class_and_reason(
+    caplog, kind, method, names, raised, reason, is_logged
+):
     async with nodes(kind) as both:
         with pytest.raises(InvocationFailed) as caught:
             await getattr(both.client.actor(kind), method)(names)
@@ -81,7 +83,7 @@ async def test_error_keeps_its_class_and_reason(caplog, kind, method, names, rai
     assert ("KeyError" in caplog.text) == is_logged
 
 
-def test_name_from_the_wire_imports_and_constructs_nothing():
+def test_error_class_name_from_the_wire_imports_and_constructs_nothing():
     invocation, created = Invocation(AddressableReference("A", key_of(1)), "m"), Declined.created
     known = f"{Declined.__module__}:Declined"
     for classes, kind in [

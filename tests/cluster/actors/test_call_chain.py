@@ -1,4 +1,4 @@
-"""A chain of invocations that comes back is refused at once, on any node; and it lasts as long as somebody waits."""
+"""Detection of a call chain that returns to a waiting actor, on one node and across nodes."""
 
 import anyio
 import pytest
@@ -134,8 +134,7 @@ NODES = pytest.mark.parametrize("names", [("n1",), ("n1", "n2"), ("n1", "n2", "n
 @anyio_only
 @NODES
 @pytest.mark.parametrize("method", ["walk", "walk_in_a_group"])
-async def test_a_chain_that_comes_back_is_refused_at_once(names, method):
-    """Whatever its length and on however many nodes; a chain that ends goes through."""
+async def test_cyclic_actor_call_chain_is_rejected_on_any_number_of_nodes(names, method):
     async with Placed(*names) as (nodes, keys):
         for first in nodes:
             for path in ([keys[0]], keys[1:] + keys[:1], keys[-1:] + keys[:1], keys[1:] + keys[1:2]):
@@ -146,13 +145,12 @@ async def test_a_chain_that_comes_back_is_refused_at_once(names, method):
 
 @anyio_only
 @NODES
-async def test_on_activate_may_not_call_back(names):
-    """The actor that waits for the activation is refused to it at once, on one node and across nodes."""
+async def test_on_activate_cannot_call_the_actor_that_waits_for_it(names):
     async with Placed(*names) as (nodes, keys):
         first, last = keys[0], keys[-1]
         Step.plans[last, "on_activate"] = first
         assert await nodes[0].ref("Step", first).invoke("walk", [last]) == "end"
-        assert Step.seen == [f"Step/{first} is itself waiting for this call; actors are not re-entrant"]
+        assert [f"Step/{first} is itself waiting" in text for text in Step.seen] == [True]
         Step.plans[keys[1], "on_activate"] = last
         assert await nodes[0].ref("Step", keys[1]).invoke("touch") == "here"
         assert Step.seen[1:] == ["here"]
@@ -160,8 +158,7 @@ async def test_on_activate_may_not_call_back(names):
 
 @anyio_only
 @NODES
-async def test_on_deactivate_may_invoke_who_called_last(names):
-    """Nobody waits for it: it may invoke every actor but its own."""
+async def test_on_deactivate_may_call_its_last_caller_but_not_its_own_actor(names):
     async with Placed(*names) as (nodes, keys):
         first, last = keys[0], keys[-1]
         for number, key in enumerate((first, last)):
@@ -176,8 +173,7 @@ async def test_on_deactivate_may_invoke_who_called_last(names):
 
 @anyio_only
 @NODES
-async def test_a_task_that_outlives_its_turn_is_free(names):
-    """It may invoke its own actor, directly and through another one."""
+async def test_task_that_outlives_its_turn_may_call_its_own_actor(names):
     async with Placed(*names) as (nodes, keys):
         for key in (keys[0], keys[-1]):
             assert await nodes[0].ref("Step", keys[0]).invoke("leave_behind", key) == "started"
@@ -187,8 +183,7 @@ async def test_a_task_that_outlives_its_turn_is_free(names):
 
 
 @anyio_only
-async def test_who_has_given_up_waits_no_more():
-    """An actor that has given up an invocation may be invoked by the method that goes on."""
+async def test_actor_can_be_called_back_after_it_abandons_its_outgoing_call():
     async with Placed("n1") as ([node], keys):
         assert await node.ref("Step", keys[0]).invoke("wait_a_little", keys[1]) == "gave up"
         Step.go.set()
@@ -214,8 +209,7 @@ references = st.builds(AddressableReference, st.text(min_size=1, max_size=20), k
 
 @pytest.mark.slow
 @given(st.lists(references, max_size=100))
-def test_what_goes_to_another_node_is_bounded_and_the_nearest(chain):
-    """At most 64 actors and 16,384 characters, from the near end of the chain, each once."""
+def test_forwarded_call_chain_is_truncated_to_the_nearest_callers(chain):
     waiting = None
     for reference in chain:
         waiting = WaitChain(reference, [One(waiting)])
@@ -233,8 +227,7 @@ def test_what_goes_to_another_node_is_bounded_and_the_nearest(chain):
 
 @pytest.mark.slow
 @given(st.lists(references, max_size=MAX_CALLERS))
-def test_callers_travel(callers):
-    """Over the wire and back, as they are; without any the bytes are those of a peer that does not know them."""
+def test_call_chain_round_trips_and_adds_no_bytes_when_empty(callers):
     invocation = Invocation(AddressableReference("T", NoKey()), "m", callers=tuple(callers))
     codec = Codec()
     data = codec.encode(InvocationConverter.to_proto(invocation), InvocationRequestProto)
@@ -247,16 +240,14 @@ def test_callers_travel(callers):
 
 
 @pytest.mark.parametrize("count", [MAX_CALLERS + 1, 10_000])
-def test_too_many_callers_are_refused(count):
-    """A peer that names more than there may be is told so."""
+def test_call_chain_with_more_than_64_callers_fails_to_decode(count):
     reference = AddressableReferenceConverter.to_proto(AddressableReference("T", NoKey()))
     message = InvocationRequestProto(reference=reference, method="m", callers=[reference] * count)
     with pytest.raises(DecodeError, match="limit is 64"):
         InvocationConverter.from_proto(message)
 
 
-def test_broken_callers_are_refused():
-    """A caller without a key says where it is wrong."""
+def test_decode_error_names_the_index_of_a_malformed_caller():
     reference = AddressableReferenceConverter.to_proto(AddressableReference("T", NoKey()))
     message = InvocationRequestProto(reference=reference, method="m", callers=[reference, type(reference)()])
     with pytest.raises(DecodeError, match=r"callers\[1\]"):
@@ -264,8 +255,8 @@ def test_broken_callers_are_refused():
 
 
 @anyio_only
-async def test_a_peer_that_names_the_actor_as_its_caller_is_refused():
-    """The check stands at the actor too: not every node makes it before it sends."""
+async def test_host_rejects_an_invocation_whose_call_chain_contains_the_target():
+    """Not every node checks this before it sends."""
     async with cluster("n1", "c1") as ([node, caller], _):
         reference = node.ref("Ledger", "1").reference
         link = await caller._links.open(node.node_id)

@@ -1,4 +1,4 @@
-"""How the memory for unanswered questions is shared. No event loop here."""
+"""Per-peer quotas on the memory of pending invocations and on activations."""
 
 import gc
 import json
@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._cluster.actors.actor_server import ActivationQuota
 from orbit_net._cluster.actors.memory_quota import MOST_UNANSWERED, Budget, footprint
 from orbit_net.model import AddressableReference, Invocation, StringKey
 
@@ -22,8 +23,7 @@ def fill(allowance, size=10_000, held=0):
     return allowance.held - before
 
 
-def test_what_each_may_have():
-    """A client some 20 MiB when it is alone, a node a quarter of everything, and one stream not all of it."""
+def test_memory_quota_caps_each_client_node_and_stream():
     budget = Budget(MOST_UNANSWERED)
     for client, least, most in ((True, 21 * MIB, 22 * MIB), (False, 127 * MIB, 128 * MIB)):
         allowance = Budget(MOST_UNANSWERED).allowance("one", client=client)
@@ -36,8 +36,7 @@ def test_what_each_may_have():
 
 
 @pytest.mark.parametrize("greedy", [1, 10, 100, 900])
-def test_nobody_is_left_out(greedy):
-    """However many clients take what they can get, whoever comes after them has room, and nodes have plenty."""
+def test_greedy_clients_leave_memory_quota_for_later_clients_and_nodes(greedy):
     budget = Budget(MOST_UNANSWERED)
     clients = [budget.allowance(f"10.0.0.{number}", client=True) for number in range(greedy)]
     for allowance in clients:
@@ -48,8 +47,7 @@ def test_nobody_is_left_out(greedy):
     assert budget.held < budget.limit
 
 
-def test_how_much_room_there_is():
-    """It shrinks with what is taken, and is never less than a little for who has nothing."""
+def test_free_memory_quota_shrinks_with_use_but_never_reaches_zero():
     budget = Budget(MOST_UNANSWERED)
     allowance = budget.allowance("10.0.0.1", client=True)
     rooms = [allowance.room]
@@ -68,8 +66,7 @@ SIZES = st.lists(st.tuples(st.integers(0, 5), st.booleans(), st.integers(1, 4_00
 
 @pytest.mark.slow
 @given(SIZES)
-def test_what_was_taken_is_given_back(steps):
-    """The sums are those of the questions and answers that are there, never more than the limit, and 0 in the end."""
+def test_memory_quota_stays_within_its_limit_and_returns_to_zero(steps):
     budget, taken = Budget(10_000_000), []
     for peer, client, size, answer in steps:
         allowance = budget.allowance(str(peer), client=client)
@@ -83,8 +80,7 @@ def test_what_was_taken_is_given_back(steps):
 
 
 @pytest.mark.slow
-def test_nobody_is_remembered():
-    """Once a peer has neither a stream nor a question."""
+def test_memory_quota_retains_no_entry_for_departed_peers():
     budget = Budget(1_000)
     for number in range(100):
         assert budget.allowance(str(number), client=True).take(10, 0)
@@ -113,8 +109,7 @@ def memory(value, seen):
 @pytest.mark.slow
 @pytest.mark.cpython
 @given(st.lists(VALUES), st.booleans(), st.booleans())
-def test_no_arguments_take_more_than_they_are_charged(arguments, ascii_only, precise):
-    """Of whatever shape, in ASCII or not, looked at twice or once."""
+def test_decoded_arguments_never_use_more_memory_than_the_quota_charges(arguments, ascii_only, precise):
     text = json.dumps(arguments, separators=(",", ":"), ensure_ascii=ascii_only)
     charged = footprint(Invocation(REFERENCE, "m", text), len(text), precise=precise)
     assert memory(json.loads(text), set()) + text.__sizeof__() <= charged
@@ -131,7 +126,86 @@ def test_no_arguments_take_more_than_they_are_charged(arguments, ascii_only, pre
     ],
     ids=["integers", "floats", "table in a text", "text", "umlauts"],
 )
-def test_what_everyday_arguments_are_charged(arguments, most):
-    """So many times their text at the most, at a closer look."""
+def test_typical_arguments_are_charged_a_small_multiple_of_their_size(arguments, most):
     text = json.dumps(arguments, ensure_ascii=False)
     assert footprint(Invocation(REFERENCE, "m", text), len(text), precise=True) < most * len(text)
+
+
+class Actor:
+    """As far as its place is concerned."""
+
+    def __init__(self, node, client, quiet_since=None):
+        self.node, self.client, self.quiet_since = node, client, quiet_since
+
+    @property
+    def is_quiet(self):
+        return self.quiet_since is not None
+
+    def close(self):
+        """Go at once."""
+        self.node.leave(self)
+
+
+class Node:
+    """Has ``most`` places, and calls that end at once or never."""
+
+    def __init__(self, most):
+        self.most, self.actors, self.now = most, [], 0
+        self.guests = ActivationQuota(lambda active: active < most)
+
+    def call(self, client, *, quiet=True):
+        """Call a new actor; return it, or None where it found no place."""
+        self.now += 1
+        if not self.guests.admit(client, len(self.actors)) or len(self.actors) >= self.most:
+            return None
+        actor = Actor(self, client, self.now if quiet else None)
+        self.actors.append(actor)
+        if client is not None:
+            self.guests.enter(client, actor)
+        return actor
+
+    def leave(self, actor):
+        """Let go of one."""
+        self.actors.remove(actor)
+        if actor.client is not None:
+            self.guests.leave(actor.client, actor)
+
+
+@pytest.mark.parametrize(("quiet", "most"), [(True, 500), (False, 667)])
+def test_one_client_cannot_take_all_activation_slots(quiet, most):
+    """It gets half of them while its actors are idle, and two thirds otherwise."""
+    node = Node(1_000)
+    called = [node.call("a", quiet=quiet) for _ in range(3_000)]
+    assert node.guests.count("a") == len(node.actors) == most
+    assert (None in called) is not quiet
+    assert node.call("b")
+    assert node.call(None)
+
+
+def test_activation_quota_evicts_the_longest_idle_actor_first():
+    node = Node(100)
+    first = [node.call("a") for _ in range(50)]
+    for actor in first[:5]:
+        actor.quiet_since = 1_000
+    busy = first[5]
+    busy.quiet_since = None
+    for _ in range(10):
+        node.call("a")
+    assert [actor in node.actors for actor in first[:7]] == [True] * 6 + [False]
+
+
+def test_nearly_full_node_evicts_idle_actors_of_its_largest_client():
+    node = Node(100)
+    for client in "aab":
+        for _ in range(30):
+            node.call(client)
+    own = [node.call(None) for _ in range(80)]
+    assert None not in own
+    assert node.guests.count("a") < 15
+
+
+def test_activation_quota_retains_no_entry_for_clients_without_actors():
+    node = Node(10)
+    for client in map(str, range(100)):
+        node.call(client).close()
+    assert " 0 actors of 0 clients" in repr(node.guests)

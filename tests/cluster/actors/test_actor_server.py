@@ -1,14 +1,24 @@
-"""The actors of one node: activation, the mailbox, idleness, bounds, the end."""
+"""ActorServer: activation, turn order, limits, deactivation and shutdown."""
 
 import math
 
 import anyio
 import pytest
+from anyio.lowlevel import checkpoint
 
 from orbit_net.directory import ActorClaim, Incarnation
 from orbit_net.errors import ConfigurationError
 from orbit_net.messaging import ActorServer, ActorSettings
-from orbit_net.model import AddressableReference, Failure, Invocation, InvocationFailure, InvocationValue, StringKey
+from orbit_net.model import (
+    AddressableReference,
+    Failure,
+    Int64Key,
+    Invocation,
+    InvocationFailure,
+    InvocationValue,
+    StringKey,
+)
+from orbit_net.testing import virtual_time
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -71,8 +81,7 @@ async def actors():
         yield server
 
 
-async def test_an_actor_lives_from_its_first_invocation_on(actors):
-    """It is activated once, runs what comes in order, and is deactivated when it is told to."""
+async def test_actor_activates_once_runs_calls_in_order_and_deactivates_on_drain(actors):
     asked = [ask(actors, arguments=f'["{word}"]') for word in "abc"]
     await until(lambda: asked[-1].content)
     assert [asking.content for asking in asked] == [InvocationValue(f'"{word}"') for word in "abc"]
@@ -81,8 +90,7 @@ async def test_an_actor_lives_from_its_first_invocation_on(actors):
     assert actors.active == ()
 
 
-async def test_actors_run_side_by_side_and_each_one_thing_at_a_time(actors):
-    """A slow method holds up its own actor alone."""
+async def test_slow_method_blocks_only_its_own_actor(actors):
     slow, after = ask(actors, "slow"), ask(actors)
     other = ask(actors, key="2")
     await until(lambda: other.content)
@@ -92,8 +100,7 @@ async def test_actors_run_side_by_side_and_each_one_thing_at_a_time(actors):
     assert slow.content == InvocationValue('"done"')
 
 
-async def test_what_came_while_an_actor_was_closing_activates_it_again(actors):
-    """Nothing is lost between two lives, and they do not overlap."""
+async def test_call_that_arrives_during_deactivation_reactivates_the_actor(actors):
     ask(actors, "slow")
     await until(lambda: "slow" in EVENTS)
     actors.deactivate(slow_reference())
@@ -108,8 +115,7 @@ def slow_reference():
     return AddressableReference("Diary", StringKey("1"))
 
 
-async def test_what_there_is_no_room_for_is_refused(actors):
-    """A full mailbox and too many actors answer Failure: nothing reached an actor, so it may be repeated."""
+async def test_call_is_rejected_when_the_mailbox_or_the_actor_limit_is_full(actors):
     ask(actors, "slow")
     await until(lambda: "slow" in EVENTS)
     asked = [ask(actors) for _ in range(5)]
@@ -119,8 +125,7 @@ async def test_what_there_is_no_room_for_is_refused(actors):
     GATE[0].set()
 
 
-async def test_an_invocation_that_nobody_waits_for_does_not_begin(actors):
-    """One that has begun runs to its end."""
+async def test_abandoned_call_is_skipped_unless_it_is_already_running(actors):
     slow, gone = ask(actors, "slow"), ask(actors, arguments='["gone"]')
     await until(lambda: "slow" in EVENTS)
     slow.wanted = gone.wanted = False
@@ -131,8 +136,7 @@ async def test_an_invocation_that_nobody_waits_for_does_not_begin(actors):
     assert slow.content == InvocationValue('"done"')
 
 
-async def test_an_actor_that_cannot_be_activated_answers_why(actors):
-    """And is tried again with the next invocation."""
+async def test_failed_activation_is_reported_and_retried_on_the_next_call(actors):
     for _ in range(2):
         broken = ask(actors, key="broken")
         await until(lambda broken=broken: broken.content)
@@ -142,8 +146,7 @@ async def test_an_actor_that_cannot_be_activated_answers_why(actors):
     assert EVENTS == ["activate", "activate"]
 
 
-async def test_a_quiet_actor_is_deactivated():
-    """After the idle time, and activated again when it is needed."""
+async def test_idle_actor_is_deactivated_and_reactivated_on_demand():
     EVENTS.clear()
     async with ActorServer(settings=ActorSettings(idle=0.02)) as actors:
         actors.register(Diary)
@@ -154,8 +157,7 @@ async def test_a_quiet_actor_is_deactivated():
     assert EVENTS == ["activate", "x", "deactivate"] * 2
 
 
-async def test_the_end_of_the_node_answers_everything():
-    """A method that runs is cancelled, what waits is not begun, and both are told."""
+async def test_closing_the_actor_server_fails_running_and_queued_calls():
     EVENTS.clear()
     GATE[:] = [anyio.Event()]
     async with ActorServer() as actors:
@@ -167,8 +169,8 @@ async def test_the_end_of_the_node_answers_everything():
 
 
 @pytest.mark.parametrize("cancel", [True, False])
-async def test_no_turn_begins_and_no_result_counts_after_the_lease(cancel):
-    """Though nobody has told the actors that it is over, as after a pause of the process: the clock is enough."""
+async def test_lease_expiry_fails_running_queued_and_later_actor_calls(cancel):
+    """Only the clock shows the expiry, as after a process pause."""
     EVENTS.clear()
     GATE[:] = [anyio.Event()]
     async with ActorServer(settings=ActorSettings(cancel_lost=cancel)) as actors:
@@ -191,8 +193,7 @@ async def test_no_turn_begins_and_no_result_counts_after_the_lease(cancel):
         assert EVENTS == ["activate", "slow"]
 
 
-async def test_a_quiet_actor_takes_nothing_more_after_the_lease():
-    """Its process stood still while nobody asked it anything."""
+async def test_idle_actor_rejects_calls_after_its_lease_has_expired():
     EVENTS.clear()
     async with ActorServer() as actors:
         actors.register(Diary)
@@ -219,14 +220,12 @@ class Empty:
 
 
 @pytest.mark.parametrize("actor_class", [Mixed, Empty])
-async def test_a_class_that_is_no_actor_is_refused(actor_class):
-    """Public methods are async, and there is one at least."""
+async def test_actor_class_with_a_sync_method_or_no_methods_is_rejected(actor_class):
     with pytest.raises(ConfigurationError):
         ActorServer().register(actor_class)
 
 
-async def test_a_type_is_registered_once(actors):
-    """The second one is refused; under another name, with a factory, it is taken."""
+async def test_registering_an_actor_type_name_twice_is_rejected(actors):
     with pytest.raises(ConfigurationError, match="already"):
         actors.register(Diary)
     actors.register(Diary, name="Journal", factory=Diary)
@@ -234,7 +233,92 @@ async def test_a_type_is_registered_once(actors):
 
 
 @pytest.mark.parametrize("setting", ["idle", "max_actors", "max_mailbox", "deactivation"])
-async def test_settings_are_checked(setting):
-    """Nothing is zero."""
+async def test_actor_settings_reject_zero(setting):
     with pytest.raises(ConfigurationError, match=setting):
         ActorSettings(**{setting: 0})
+
+
+MANY = 2_000
+FEW = 100  # of which a turn of the event loop has no more
+
+
+class Sleeper:
+    """Counts those that are awake; ``leaving`` is set when the first one leaves."""
+
+    awake = 0
+    leaving = None
+
+    def __init__(self, reference):
+        pass
+
+    async def on_activate(self):
+        Sleeper.awake += 1
+
+    async def on_deactivate(self):
+        Sleeper.awake -= 1
+        Sleeper.leaving.set()
+
+    async def nap(self):
+        pass
+
+
+class Nobody:
+    """Waits for an answer, and does not look at it."""
+
+    wanted = True
+    until = float("inf")
+
+    def answer(self, content, source=None):
+        """Take it."""
+
+
+async def most_in_a_turn():
+    """Return how many have left in one turn of the event loop at most, when all have."""
+    most, before = 0, Sleeper.awake
+    while before:
+        await checkpoint()
+        most, before = max(most, before - Sleeper.awake), Sleeper.awake
+    return most
+
+
+async def fill(actors):
+    """Activate many."""
+    Sleeper.awake, Sleeper.leaving = 0, anyio.Event()
+    for number in range(MANY):
+        actors.submit(Invocation(AddressableReference("Sleeper", Int64Key(number)), "nap"), Nobody())
+    await until(lambda: Sleeper.awake == MANY)
+
+
+@pytest.mark.slow
+async def test_idle_actors_are_deactivated_in_small_batches():
+    async with virtual_time(), ActorServer(settings=ActorSettings(idle=300)) as actors:
+        actors.register(Sleeper)
+        await fill(actors)
+        await Sleeper.leaving.wait()
+        assert 0 < await most_in_a_turn() <= FEW
+        await until(lambda: not len(actors))
+
+
+@pytest.mark.slow
+async def test_drain_deactivates_actors_in_small_batches():
+    async with ActorServer() as actors:
+        actors.register(Sleeper)
+        await fill(actors)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(actors.drain)
+            assert 0 < await most_in_a_turn() <= FEW
+        assert not len(actors)
+
+
+@pytest.mark.slow
+async def test_actor_called_during_an_idle_sweep_stays_active():
+    async with virtual_time(), ActorServer(settings=ActorSettings(idle=300)) as actors:
+        actors.register(Sleeper)
+        await fill(actors)
+        await Sleeper.leaving.wait()
+        assert Sleeper.awake > MANY - FEW
+        last = AddressableReference("Sleeper", Int64Key(MANY - 1))
+        actors.submit(Invocation(last, "nap"), Nobody())
+        while Sleeper.awake > 1:
+            await checkpoint()
+        assert actors.active == (last,)
