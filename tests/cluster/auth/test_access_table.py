@@ -204,7 +204,7 @@ def config_of(name, peers, security):
     return replace(config, security=security)
 
 
-def test_every_method_of_a_cluster_service_has_a_row():
+def test_access_table_covers_every_method_of_every_cluster_service():
     node = OrbitNode(config_of("a", {"a": "127.0.0.1:1"}, ClusterSecurity(secret=SECRET)))
     listed = {path for path, _, _ in TABLE}
     assert {path.removeprefix("/") for path in handlers_of(node)} == listed
@@ -289,7 +289,9 @@ async def is_served(channel, path, handler, request, metadata):
 @pytest.mark.parametrize(
     ("credentials", "removed_by"), [("certificates", "raft"), ("secret", "raft"), ("certificates", "allow")]
 )
-async def test_each_caller_gets_the_access_of_the_table(tmp_path, monkeypatch, credentials, removed_by):
+async def test_every_rpc_enforces_the_access_table_for_every_kind_of_caller(
+    tmp_path, monkeypatch, credentials, removed_by
+):
     monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
     monkeypatch.setattr(OrbitNode, "leave", lambda node: None)
     callers = {"anonymous": None, "non-member": "reports", "removed member": "c", "member": "b"}

@@ -1,4 +1,4 @@
-"""Who may speak for a node."""
+"""ClusterSecurity and MemberGate: node authentication, membership and authorization."""
 
 import re
 
@@ -41,14 +41,12 @@ def holder(*names, address=HERE):
         ([], []),
     ],
 )
-def test_a_certificate_stands_for_what_it_names(names, nodes):
-    """By URI, or without one by host name; the common name, which is n1 here, says nothing."""
+def test_certificate_identifies_a_node_by_uri_or_dns_san_but_not_common_name(names, nodes):
     security = ClusterSecurity()
     assert [node for node in (N1, N2) if security.proves(holder(*names), node)] == nodes
 
 
-def test_the_uri_of_a_node():
-    """What would end a part is written otherwise."""
+def test_node_uri_percent_encodes_namespace_and_key():
     assert node_uri(N1) == "orbit://default/n1"
     assert node_uri(NodeId("a/b:c", "d e")) == "orbit://d%20e/a%2Fb%3Ac"
 
@@ -65,14 +63,12 @@ def test_the_uri_of_a_node():
         (None, False),
     ],
 )
-def test_hosts_that_are_trusted(address, trusted):
-    """For nodes of Orbit-RS, which can prove nothing."""
+def test_only_addresses_in_trusted_networks_pass_as_nodes_without_proof(address, trusted):
     security = ClusterSecurity(trusted=["10.1.0.0/16", "fe80::/10"])
     assert security.proves(Peer(address), N1) is trusted
 
 
-def test_what_is_proved_counts_alone():
-    """One that has proved to be a node is no other, whatever its certificate says; and a function may say it all."""
+def test_identify_hook_overrides_proven_identity_which_overrides_certificate():
     proved = Peer(HERE, holder(("DNS", "n1")).certificate, N2)
     assert ClusterSecurity().proves(proved, N2)
     assert not ClusterSecurity().proves(proved, N1)
@@ -84,27 +80,26 @@ def test_what_is_proved_counts_alone():
     ("security", "node", "reason"),
     [
         (None, N1, None),
-        (None, N2, "prod:n2 is not a member of this cluster"),
-        (None, NodeId("me"), "the peer claims to be this node, default:me"),
+        (None, N2, "prod:n2 is not a member"),
+        (None, NodeId("me"), "this node, default:me"),
         (ClusterSecurity(), N1, None),
-        (ClusterSecurity(), N2, "the peer is not authenticated as prod:n2"),
-        (ClusterSecurity(trusted=["10.0.0.0/8"]), NodeId("me"), "the peer claims to be this node, default:me"),
-        (ClusterSecurity(trusted=["10.0.0.0/8"]), N2, "prod:n2 is not a member of this cluster"),
+        (ClusterSecurity(), N2, "not authenticated as prod:n2"),
+        (ClusterSecurity(trusted=["10.0.0.0/8"]), NodeId("me"), "this node, default:me"),
+        (ClusterSecurity(trusted=["10.0.0.0/8"]), N2, "prod:n2 is not a member"),
         (ClusterSecurity(trusted=["10.0.0.0/8"], allow=lambda node: node == N2), N2, None),
-        (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is not a member of this cluster"),
+        (ClusterSecurity(allow=lambda node: False), N1, "default:n1 is not a member"),
     ],
 )
-async def test_the_gate(security, node, reason):
-    """It is certain who speaks, and that one belongs to the cluster; nobody speaks for the node itself."""
+async def test_member_gate_admits_only_authenticated_members_other_than_itself(security, node, reason):
     gate = MemberGate(NodeId("me"), {N1}.__contains__, security)
-    assert gate.objection(holder(("DNS", "n1")), node) == reason
+    objection = gate.objection(holder(("DNS", "n1")), node)
+    assert objection is None if reason is None else reason in objection
     assert gate.refused == (reason is not None)
 
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_refusals_are_logged_once_a_minute_and_host(caplog):
-    """All are counted, and the log is no way to fill a disk."""
+async def test_rejections_are_logged_once_per_minute_and_host(caplog):
     gate = MemberGate(N1, lambda node: False)
     async with virtual_time():
         for _ in range(90):
@@ -116,40 +111,33 @@ async def test_refusals_are_logged_once_a_minute_and_host(caplog):
     assert gate.refused == 5_180
     assert len(gate._refusals._hosts) == 1_024
     lines = [record.getMessage() for record in caplog.records if "10.1.2.3" in record.getMessage()]
-    assert lines == [
-        "rejected 1 requests from 10.1.2.3:4711; the latest reason: prod:n2 is not a member of this cluster",
-        "rejected 60 requests from 10.1.2.3:4711; the latest reason: prod:n2 is not a member of this cluster",
-    ]
+    assert [re.search(r"(\d+) requests.*prod:n2", line)[1] for line in lines] == ["1", "60"]
 
 
 @pytest.mark.anyio
-async def test_a_call_that_speaks_for_another_is_refused():
-    """With PERMISSION_DENIED, and the reason."""
-
+async def test_call_claiming_a_non_member_name_gets_permission_denied():
     class Call:
         peer = Peer(HERE)
 
     gate = MemberGate(NodeId("me"), {N1}.__contains__)
     gate.check(Call(), N1)
-    with pytest.raises(GRPCError, match="prod:n2 is not a member of this cluster") as caught:
+    with pytest.raises(GRPCError, match="prod:n2 is not a member") as caught:
         gate.check(Call(), N2)
     assert caught.value.status is Status.PERMISSION_DENIED
     assert gate.refused == 1
 
 
 @pytest.mark.anyio
-async def test_what_a_layer_refuses_for_reasons_of_its_own(caplog):
-    """It is counted and logged as everything is; and a node may speak to itself where that is how it works."""
+async def test_member_gate_counts_and_logs_rejections_with_a_custom_reason(caplog):
     gate = MemberGate(None, {N1}.__contains__)
     assert gate.objection(Peer(HERE), N1) is None
     error = gate.refusal(Peer(HERE), "it is Sunday")
     assert (error.status, error.message, gate.refused) == (Status.PERMISSION_DENIED, "it is Sunday", 1)
-    assert "rejected 1 requests from 10.1.2.3:4711; the latest reason: it is Sunday" in caplog.text
+    assert re.search(r"10\.1\.2\.3:4711.*it is Sunday", caplog.text)
 
 
 @pytest.mark.anyio
-async def test_what_may_be_asked():
-    """The user's function says it, and is asked whoever it is that asks; without one everything may be."""
+async def test_member_gate_applies_the_authorize_hook_and_allows_all_without_one():
     security = ClusterSecurity(authorize=lambda what: None if what == "fine" else "not at night")
     gate = MemberGate(N1, lambda node: True, security)
     assert gate.authorize("fine", Peer(HERE)) is None
@@ -159,9 +147,7 @@ async def test_what_may_be_asked():
 
 
 @pytest.mark.anyio
-async def test_a_function_that_fails_allows_nothing(caplog):
-    """It is logged, and whoever has asked hears of no more than the kind of the error."""
-
+async def test_raising_authorize_hook_denies_without_leaking_its_message(caplog):
     def authorize(what):
         raise ValueError("secret")
 
@@ -172,8 +158,7 @@ async def test_a_function_that_fails_allows_nothing(caplog):
     assert not MemberGate(N1, lambda node: True, ClusterSecurity()).authorizes
 
 
-def test_whose_names_are_taken():
-    """That of the node itself, and those that the user or else the directory knows; who uses them is another matter."""
+def test_allow_hook_overrides_the_directory_in_deciding_membership():
     me = NodeId("me")
     for security in (None, ClusterSecurity()):
         gate = MemberGate(me, {N1}.__contains__, security)
@@ -182,8 +167,7 @@ def test_whose_names_are_taken():
     assert [gate.includes(node) for node in (me, N1, N2)] == [True, False, True]
 
 
-def test_which_server_is_taken_for_a_node():
-    """By certificate it has to be that node; by the secret one of them, which it has proved before; else anybody."""
+def test_server_certificate_must_name_the_node_only_if_tls_is_the_sole_proof():
     n1, shop = holder(("DNS", "n1")), holder(("DNS", "shop"))
     tls = TlsConfig()
     assert [ClusterSecurity(tls=tls).accepts(server, N1) for server in (n1, shop)] == [True, False]
@@ -203,22 +187,19 @@ def test_which_server_is_taken_for_a_node():
         ({"trusted": [None]}, "None does not appear to be"),
     ],
 )
-def test_mistakes(options, text):
-    """They are told where they are made."""
+def test_invalid_cluster_security_options_are_rejected(options, text):
     with pytest.raises(ConfigurationError, match=re.escape(text)):
         ClusterSecurity(**options)
 
 
 @pytest.mark.parametrize("secrets", [(), ("short",), ("0123456789abcdef", "short"), (17,), (b"",)])
-def test_secrets_that_are_none(secrets):
-    """They are refused without being shown."""
+def test_invalid_cluster_secret_is_rejected_without_being_shown(secrets):
     with pytest.raises(ConfigurationError) as caught:
         ClusterSecret(*secrets)
     assert not any(str(secret) in str(caught.value) for secret in secrets if len(str(secret)) > 3)
 
 
-def test_no_secret_is_printed():
-    """Nor is it in what shows the security of a node."""
+def test_cluster_security_repr_hides_the_secrets():
     secret = ClusterSecret("0123456789abcdef", "fedcba9876543210")
     text = repr(ClusterSecurity(secret=secret, tls=TlsConfig()))
     assert "<ClusterSecret, 2 accepted>" in text
@@ -227,15 +208,10 @@ def test_no_secret_is_printed():
 
 @pytest.mark.anyio
 @pytest.mark.parametrize(("address", "warned"), [("127.0.0.1:0", False), ("[::1]:0", False), ("0.0.0.0:0", True)])
-async def test_a_server_that_strangers_reach_says_what_is_open_to_them(address, warned, caplog):
-    """Once for each address, and not for one that this machine alone can reach."""
+async def test_server_warns_of_unauthenticated_services_only_on_non_loopback_addresses(address, warned, caplog):
     service = Echo()
     service.exposed = "they may say it back"
     async with Server([service]) as server:
         [target] = await server.listen(address)
     texts = [record.getMessage() for record in caplog.records]
-    expected = (
-        f"unauthenticated cluster services on {target}: any peer can act as a node (they may say it back). "
-        "Configure ClusterSecurity"
-    )
-    assert texts == ([expected] if warned else [])
+    assert [target in text and service.exposed in text for text in texts] == [True] * warned

@@ -1,4 +1,4 @@
-"""Three nodes that speak mTLS alone: actors, transactions and Raft, on one port each."""
+"""Actors, transactions and Raft on three nodes that accept only mTLS."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import product
@@ -136,8 +136,7 @@ async def meet_anew(members):
             await anyio.sleep(NodeFiles.POLL)
 
 
-async def test_everything_goes_over_mutual_tls(tmp_path):
-    """Actors, transactions and Raft, each call with its token, before and after all certificates have changed."""
+async def test_actors_transactions_and_raft_work_over_mtls_across_a_ca_rotation(tmp_path):
     old, new = Authority("old"), Authority("new")
     async with cluster(tmp_path, old) as members:
         await use(members, 1)
@@ -176,8 +175,7 @@ async def opened(stream):
         await stream.recv_initial_metadata()
 
 
-async def test_nobody_gets_in_without_a_certificate(tmp_path):
-    """In plain text, without a certificate, or with one of somebody else's: no call of any service is begun."""
+async def test_every_service_rejects_clients_without_a_trusted_certificate(tmp_path):
     authority = Authority()
     async with cluster(tmp_path, authority) as members:
         await use(members, 1)
@@ -193,8 +191,7 @@ async def test_nobody_gets_in_without_a_certificate(tmp_path):
         await use(members, 2)
 
 
-async def test_nodes_without_certificates_are_none(tmp_path):
-    """What a node without ``tls`` sends to the others fails, as that of any client, and theirs goes on."""
+async def test_plaintext_node_cannot_call_into_an_mtls_cluster(tmp_path):
     async with cluster(tmp_path, Authority()) as members:
         directory = StaticNodeResolver(members[0].directory.nodes)
         settings = LinkSettings(timeout=0.5)

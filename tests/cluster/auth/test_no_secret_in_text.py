@@ -57,15 +57,13 @@ def assert_hidden(text, *more):
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_errors(mistake, site):
-    """Nor in their causes."""
+def test_errors_and_their_tracebacks_contain_no_secret(mistake, site):
     with pytest.raises(OrbitError) as caught:
         MISTAKES[mistake](site)
     assert_hidden(repr(caught.value) + "".join(traceback.format_exception(caught.value)))
 
 
-def test_reprs():
-    """Of everything that is given a secret."""
+def test_reprs_of_credential_holders_contain_no_secret():
     tls = TlsConfig(certificate=KEY.encode(), private_key=KEY, password=MARKER, ca=KEY)
     holders = [
         TlsMaterial(certificate=KEY, private_key=KEY.encode(), password=MARKER),
@@ -79,16 +77,14 @@ def test_reprs():
 
 
 @pytest.mark.parametrize("text", [KEY, KEY[:-30], f"Bearer 1|{MARKER}", f"bearer perm:a!{MARKER}"])
-def test_log_filter(text, caplog):
-    """Also where a handler's exception quotes one."""
+def test_log_filter_redacts_private_keys_and_bearer_tokens(text, caplog):
     logging.getLogger("orbit_net.server").error("failed: %r", text, exc_info=ValueError(text))
     assert "failed: " in caplog.text
     assert_hidden(caplog.text)
 
 
 @pytest.mark.anyio
-async def test_logs_and_channelz_of_a_call(site, caplog):
-    """With a rotated key from memory, a password and a token."""
+async def test_debug_logs_and_channelz_of_a_tls_call_contain_no_secret(site, caplog):
     caplog.set_level(logging.DEBUG)
     keys = [site.server.key_pem(MARKER), site.server.key_pem(MARKER), site.server.key_pem()]
     results = iter(TlsMaterial(certificate=site.server.chain + key, password=MARKER) for key in keys)
@@ -119,8 +115,7 @@ async def test_logs_and_channelz_of_a_call(site, caplog):
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("key", ["SECURITY_SECRETS", "SECURITY_PASSWORD", "SECURITY_PRIVATE_KEY"])
-def test_config_show(key, tmp_path):
-    """Whether it accepts the value or not."""
+def test_config_show_masks_valid_and_invalid_secrets(key, tmp_path):
     environment = {**os.environ, "ORBIT_NET_NODE_NAME": "n1", f"ORBIT_NET_{key}": KEY if "KEY" in key else MARKER}
     command = [sys.executable, "-m", "orbit_net.cli", "config", "show"]
     done = subprocess.run(

@@ -1,9 +1,4 @@
-"""What a stranger can do who reaches the port of a node of Raft, with an ordinary stub.
-
-The cluster is secured by a secret that he does not know, or not secured at all. He may call himself by any name: his
-own, that of a member, or that of the node that he speaks to. Each attack is refused and counted, costs the node little,
-and the cluster goes on in its term.
-"""
+"""Raft requests of an unauthenticated peer under any node name are rejected cheaply, on secured and open clusters."""
 
 import gzip
 from contextlib import suppress
@@ -58,8 +53,7 @@ def heartbeat(name, term, **fields):
 
 @pytest.mark.slow
 @names
-async def test_one_request_does_not_end_a_cluster(security, name):
-    """A term from which there is no next one: by whichever message that tells a term, and in an answer to nothing."""
+async def test_raft_message_with_the_maximum_term_from_an_outsider_is_denied(security, name):
     async with attacked(security) as scene:
         stub, refused = scene.stub, scene.refused
         with cheap():
@@ -79,8 +73,7 @@ async def test_one_request_does_not_end_a_cluster(security, name):
 
 @pytest.mark.slow
 @names
-async def test_a_vote_is_not_had_for_asking(security, name):
-    """Whoever says that the leader has asked for the election: the term stays, and so does the leader."""
+async def test_outsider_cannot_win_a_vote_by_faking_a_leadership_transfer(security, name):
     async with attacked(security) as scene:
         term = scene.victim.consensus.get_current_term()
         with cheap():
@@ -96,8 +89,7 @@ async def test_a_vote_is_not_had_for_asking(security, name):
 
 
 @names
-async def test_nobody_joins_by_his_own_word(security, name):
-    """An entry that makes him a voter is not taken in, and nobody connects to the address in it: the log stays here."""
+async def test_outsider_cannot_add_itself_as_a_voter_with_a_forged_entry(security, name):
     members = Membership.of([f"default:{node}" for node in "abcm"], (), {"default:m": "127.0.0.1:9"})
     async with attacked(security) as scene:
         log = scene.victim.consensus._driver.core.log
@@ -110,8 +102,7 @@ async def test_nobody_joins_by_his_own_word(security, name):
 
 
 @names
-async def test_a_state_is_not_replaced(security, name):
-    """Neither by a snapshot of a stranger, nor while it is on its way: he is told after its first piece."""
+async def test_snapshot_from_an_outsider_is_denied_before_it_is_fully_sent(security, name):
     members = encode_membership(Membership.of([f"default:{node}" for node in "abc"]))
 
     async def pieces():
@@ -127,8 +118,7 @@ async def test_a_state_is_not_replaced(security, name):
         assert len(sent) < 100
 
 
-async def test_a_number_that_is_made_up(security):
-    """Whoever gives a wrong number of the cluster, or none at all, is who he was."""
+async def test_append_with_a_wrong_or_malformed_cluster_id_is_denied(security):
     async with attacked(security) as scene:
         for number in ("1", "0", "-1", str(2**64), "9" * 10_000, "x", "²"):
             metadata = {NUMBER: number} if number.isascii() else {}
@@ -140,8 +130,7 @@ async def test_a_number_that_is_made_up(security):
         assert not kinship.includes(1)
 
 
-async def test_a_stranger_does_not_learn_the_number(security):
-    """Nothing that he is told has it: he would be a node by it."""
+async def test_responses_to_an_outsider_never_reveal_the_cluster_id(security):
     async with attacked(security) as scene:
         number = scene.victim.consensus._driver.core.kinship.number
         assert number > 0
@@ -166,8 +155,7 @@ def _numbers(answer):
 
 
 @pytest.mark.slow
-async def test_small_messages_that_become_large(security):
-    """Twelve at the same time, of 16 KB on the wire and 16 MB behind that: none is inflated."""
+async def test_raft_compression_bombs_are_rejected_cheaply(security):
     entry = LogEntryProto(term=9, index=1, command="0" * (15 * MIB))
     append = heartbeat("a", 9, entries=[entry])
     bombs = {
@@ -198,8 +186,7 @@ def _data(peer, stream_id, content):
     ]
 
 
-async def test_an_election_is_not_disturbed_by_strangers(security):
-    """There is a new leader while they ask for votes in ever higher terms."""
+async def test_leadership_transfer_succeeds_while_an_outsider_floods_vote_requests(security):
     async with running(security=security) as cluster:
         leader = await cluster.leader()
         await leader.kv.put("money", 100)

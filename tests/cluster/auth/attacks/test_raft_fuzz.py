@@ -1,4 +1,4 @@
-"""Messages of Raft that are made up, field by field, to running nodes: by strangers, and by those who have the log."""
+"""Fuzzed Raft messages from peers with and without the cluster ID."""
 
 from random import Random
 
@@ -157,8 +157,7 @@ async def lie(scene, seed, times, **options):
 
 @pytest.mark.cpython
 @pytest.mark.parametrize("secured", [False, True])
-async def test_strangers_change_nothing(secured):
-    """No term, no vote, no member, no entry and no value, on any node; and the memory stays."""
+async def test_fuzzed_raft_messages_from_outsiders_change_no_state(secured):
     security = ClusterSecurity(secret=ClusterSecret("what the nodes know")) if secured else None
     async with attacked(security) as scene:
         await lie(scene, 1, 100)
@@ -172,8 +171,7 @@ async def test_strangers_change_nothing(secured):
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_one_who_has_the_log_breaks_no_program(seed, monkeypatch):
-    """He may lead a node astray, or end it by a state that is none; nothing leaves its block, and the others stand."""
+async def test_fuzzed_raft_messages_with_the_cluster_id_never_crash_the_process(seed, monkeypatch):
     monkeypatch.setattr(reply_router, "_TIMEOUT", 0.05)  # what is refused without an answer is waited for
     async with running("abc") as cluster:
         leader = await cluster.leader()

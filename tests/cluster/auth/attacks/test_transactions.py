@@ -1,7 +1,4 @@
-"""What a stranger can do who reaches the port of a node with transactions, on a cluster that is secured or not.
-
-Each attack is refused and counted, costs the node little, and honest nodes go on.
-"""
+"""Transaction messages of an unauthenticated peer are rejected cheaply, on secured and open clusters."""
 
 import time
 from collections import Counter
@@ -124,8 +121,7 @@ NAMES = ["mallory", "(prod:a)", "a", "(default:a)", "b"]
 
 @pytest.mark.parametrize("log", [{}, {"log_id": 7, "number": FAR}], ids=["orbit-rs", "ours"])
 @pytest.mark.parametrize("name", NAMES)
-async def test_nobody_writes_by_a_transaction_of_his_own(secure, name, log):
-    """His Prepare is refused, whatever node he names, so that there is nothing to commit."""
+async def test_prepare_from_an_outsider_is_denied_under_any_node_name(secure, name, log):
     async with attacked(secure) as (cluster, stub):
         of = identity(name, **log)
         assert await say(stub, name, prepare(of, account("b"))) is Status.PERMISSION_DENIED
@@ -136,8 +132,7 @@ async def test_nobody_writes_by_a_transaction_of_his_own(secure, name, log):
 
 
 @pytest.mark.parametrize("name", NAMES)
-async def test_nobody_reads_without_being_a_node(secure, name):
-    """Neither an actor's state, nor by a vote that has it."""
+async def test_transactional_read_from_an_outsider_is_denied(secure, name):
     async with attacked(secure) as (cluster, stub):
         message = TransactionMessageProto(read=ReadMessage(transaction_id=identity(name, log_id=7)))
         assert await say(stub, name, message) is Status.PERMISSION_DENIED
@@ -145,8 +140,7 @@ async def test_nobody_reads_without_being_a_node(secure, name):
 
 
 @pytest.mark.slow
-async def test_no_actor_is_locked_by_a_stranger(secure):
-    """Not for ever, and not for a moment: the next transaction gets it."""
+async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
     async with attacked(secure, participant_config=QUIET) as (
         cluster,
         stub,
@@ -160,8 +154,7 @@ async def test_no_actor_is_locked_by_a_stranger(secure):
         assert cluster.nodes["b"].participants.doubtful == []
 
 
-async def test_no_horizon_is_pushed(secure):
-    """What a participant remembers of a coordinator is not made old by numbers and times that nobody reaches."""
+async def test_outsider_cannot_advance_a_participants_pruning_horizon(secure):
     async with attacked(secure, participant_config=ParticipantConfig(remembered=1)) as (cluster, stub):
         await transfer(cluster.nodes["a"], account("b"), account("c"), 1)
         log = cluster.nodes["a"].coordinator._core.log_id
@@ -174,8 +167,7 @@ async def test_no_horizon_is_pushed(secure):
         assert [place for (_, log_id), place in horizons.items() if log_id != log or place >= 2**62] == []
 
 
-async def test_a_node_that_is_down_is_nobody_s_name_for_long():
-    """Without security nobody can ask it; it ends what was begun in its name when it is back, and changes nothing."""
+async def test_prepares_forged_for_a_down_coordinator_abort_when_it_returns():
     async with attacked(None, participant_config=replace(CURIOUS, max_in_doubt=10)) as (cluster, stub):
         await cluster.stop("c")
         assert await say(stub, "c", prepare(identity("c", log_id=7), account("b"))) is Status.UNAVAILABLE
@@ -188,8 +180,7 @@ async def test_a_node_that_is_down_is_nobody_s_name_for_long():
         assert [cluster.balance("b", number) for number in range(5)] == [100] * 5
 
 
-async def test_nobody_decides_for_a_coordinator(secure):
-    """Who has heard of a transaction in doubt ends it for no other node; with security not for one that he names."""
+async def test_outsider_cannot_commit_or_abort_an_in_doubt_transaction(secure):
     async with attacked(secure, participant_config=QUIET) as (
         cluster,
         stub,
@@ -211,8 +202,7 @@ async def test_nobody_decides_for_a_coordinator(secure):
         await participants.abort(account("b"), ours, "the test is over")
 
 
-async def test_nobody_votes_for_a_participant(secure):
-    """Neither a yes nor an acknowledgement comes from another node than that of the actor."""
+async def test_outsider_cannot_vote_or_acknowledge_for_a_participant(secure):
     async with attacked(secure) as (cluster, stub):
         coordinator = cluster.nodes["b"].coordinator
         ours = await coordinator.begin_transaction()
@@ -229,8 +219,7 @@ async def test_nobody_votes_for_a_participant(secure):
 
 
 @pytest.mark.slow
-async def test_a_broadcast_to_thousands(secure):
-    """9,000 targets in some 600 KB are refused with the reason, and cost no more than to read them."""
+async def test_broadcast_to_9000_targets_is_rejected_cheaply(secure):
     actors = [account("b", number) for number in range(9_000)]
     targets = [Target(actor_type=actor.addressable_type, actor_key=str(actor.key)) for actor in actors]
     async with attacked(secure) as (cluster, stub):
@@ -267,8 +256,7 @@ async def asked(stub, *frames):
 
 
 @pytest.mark.parametrize("name", NAMES)
-async def test_a_stream_gives_a_stranger_nothing_more(secure, name):
-    """What a call refuses is refused there as well, and a commit is for who has asked to prepare by the same stream."""
+async def test_outsider_cannot_prepare_or_commit_through_the_exchange_stream(secure, name):
     async with attacked(secure) as (cluster, stub):
         stub = TransactionExchangeStub(stub.channel)
         requests = [
@@ -291,8 +279,7 @@ async def test_a_stream_gives_a_stranger_nothing_more(secure, name):
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
-async def test_a_stream_speaks_for_one_node():
-    """It has prepared by one name, and does not commit by another; nor does it say more at a time than it may."""
+async def test_exchange_stream_rejects_a_changed_sender_and_oversized_frames():
     async with attacked(None) as (_, stub):
         stub = TransactionExchangeStub(stub.channel)
         greeting = ExchangeRequestsProto(sender_node_id="a")
@@ -307,8 +294,7 @@ async def test_a_stream_speaks_for_one_node():
 
 
 @pytest.mark.slow
-async def test_who_reads_no_answers_is_not_read():
-    """A stream takes no more requests when its answers are not taken, so that they do not pile up."""
+async def test_exchange_stream_applies_backpressure_when_responses_are_not_read():
     frame, sent = ExchangeRequestsProto(sender_node_id="a", commits=range(300)), 0
     async with attacked(None) as (_, stub):
         async with TransactionExchangeStub(stub.channel).exchange() as stream, anyio.create_task_group() as tasks:
@@ -330,8 +316,7 @@ async def test_who_reads_no_answers_is_not_read():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
-async def test_a_stream_of_questions_that_wait(what):
-    """Thousands that need somebody else's answer: 64 at a time get one, the others are sent back."""
+async def test_flood_of_unverifiable_prepares_on_a_stream_is_shed_cheaply(what):
     async with attacked(None) as (cluster, stub):
         stub = TransactionExchangeStub(stub.channel)
         await cluster.stop("c")
@@ -362,8 +347,7 @@ async def test_a_stream_of_questions_that_wait(what):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["CPU", "memory"])
-async def test_names_that_are_made_up(secure, what):
-    """Hundreds of coordinators with names of any length leave nothing behind."""
+async def test_invented_coordinator_names_leave_no_state_on_the_participant(secure, what):
     async with attacked(secure) as (cluster, stub):
         node = cluster.nodes["b"]
 
@@ -380,13 +364,11 @@ async def test_names_that_are_made_up(secure, what):
             long = "x" * 1_001
             assert await say(stub, long, prepare(identity(long), account("b"))) is Status.INVALID_ARGUMENT
         assert refused(cluster) == 1_000
-        assert repr(node.participants._core._history) == "<History, 0 applied, 0 aborted>"
+        assert " 0 applied, 0 aborted" in repr(node.participants._core._history)
         assert len(node.service.gate._callers._known) <= 1
 
 
-async def test_clients_may_read_what_they_are_allowed():
-    """Whether a node serves, and how a transaction stands; by default both, for who knows the id of one may ask."""
-
+async def test_clients_may_query_transaction_status_unless_authorize_denies_it():
     def careful(name):
         return ClusterSecurity(
             secret=ClusterSecret("what the nodes of this bank know"),

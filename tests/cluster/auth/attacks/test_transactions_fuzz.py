@@ -1,4 +1,4 @@
-"""Any message about transactions, from strangers and from a node that has gone mad, against nodes that work."""
+"""Fuzzed transaction messages from unauthenticated peers and from a faulty member."""
 
 import logging
 from collections import Counter
@@ -224,8 +224,7 @@ async def honest(cluster, done):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("who", ["stranger", "stranger to a secured cluster", "member", "member of a secured cluster"])
-async def test_no_message_does_harm(who, seed, caplog):
-    """Each is answered or refused, no node fails, honest transactions commit, and a stranger has changed nothing."""
+async def test_honest_transactions_commit_while_a_node_receives_fuzzed_messages(who, seed, caplog):
     caplog.set_level(logging.ERROR, "orbit_net")
     secure, member = known if "secured" in who else None, who.startswith("member")
     answers = Counter()

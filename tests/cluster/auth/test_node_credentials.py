@@ -1,4 +1,4 @@
-"""Nodes that know each other by their certificates, or by a secret that they share; and what others are to them."""
+"""Running nodes that authenticate by certificate or secret: impersonation and rotation."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -88,8 +88,7 @@ def certified(directory, authority, name, hosts=()):
     return files, ClusterSecurity(tls=files.config())
 
 
-async def test_a_web_shop_is_no_node(tmp_path):
-    """Its certificate is of the same authority: it invokes actors, and is neither believed nor served as a node."""
+async def test_client_certificate_from_cluster_ca_cannot_impersonate_a_node(tmp_path):
     authority = Authority()
     secured = [certified(tmp_path, authority, name)[1] for name in NAMES]
     members = [Member(name, security, security.tls) for name, security in zip(NAMES, secured, strict=True)]
@@ -123,8 +122,7 @@ async def test_a_web_shop_is_no_node(tmp_path):
 
 
 @pytest.mark.slow
-async def test_certificates_change(tmp_path):
-    """New ones, of the same names, are taken for the same nodes; no invocation is lost by it."""
+async def test_certificate_rotation_loses_no_invocation(tmp_path):
     authority = Authority()
     files, secured = zip(*[certified(tmp_path, authority, name) for name in NAMES], strict=True)
     members = [Member(name, security, security.tls) for name, security in zip(NAMES, secured, strict=True)]
@@ -139,8 +137,7 @@ async def test_certificates_change(tmp_path):
 
 
 @pytest.mark.slow
-async def test_the_secret_changes():
-    """Node by node and step by step, while everybody invokes everybody; no invocation is lost by it."""
+async def test_rolling_secret_rotation_loses_no_invocation():
     members = [Member(name, ClusterSecurity(secret=ClusterSecret(OLD))) for name in NAMES]
     async with together(members), anyio.create_task_group() as tasks:
         rounds = await keep_visiting(tasks, members)
@@ -180,8 +177,7 @@ async def reconnect(members, rounds):
     await until(lambda: all(rounds[member] > before[member] + 1 for member in members))
 
 
-def test_tls_is_given_once(tmp_path):
-    """By the security, or by itself."""
+def test_actor_node_and_link_reject_tls_together_with_security(tmp_path):
     _, security = certified(tmp_path, Authority(), "a")
     resolver = StaticNodeResolver([])
     for make in (

@@ -1,7 +1,4 @@
-"""What a stranger on the port of a node of actors can do: nothing but invoke actors, at his own expense.
-
-Each attack is made on a cluster that knows its nodes by a secret, and on one that has nothing but names to go by.
-"""
+"""An unauthenticated peer can only invoke actors, within its own quota, on secured and open clusters."""
 
 import json
 import zlib
@@ -74,8 +71,7 @@ async def say(stub, name, status="STOPPED"):
 @pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("status", ["DRAINING", "STOPPED"])
-async def test_a_cluster_is_not_talked_down(secured, status):
-    """Nobody tells a node that it has stopped, nor that others have: without security they are asked themselves."""
+async def test_outsider_cannot_mark_cluster_nodes_as_draining_or_stopped(secured, status):
     async with cluster("n1", "n2", "n3", security=security(secured)) as (nodes, wires):
         for node in nodes:
             async with outsider(wires, node) as stub:
@@ -93,8 +89,7 @@ async def test_a_cluster_is_not_talked_down(secured, status):
 
 
 @pytest.mark.slow
-async def test_claims_do_not_become_questions():
-    """However often it is said that a node leaves, by many at once or by one after the other, it has its peace."""
+async def test_probes_triggered_by_forged_status_announcements_are_rate_limited():
     async with virtual_time(), cluster("n1", "n2", hang=3_600) as ([first, _], wires), outsider(wires, first) as stub:
         began = anyio.current_time()
         async with anyio.create_task_group() as tasks:
@@ -107,8 +102,7 @@ async def test_claims_do_not_become_questions():
         assert anyio.current_time() - began > 4
 
 
-async def test_a_node_that_leaves_is_believed_all_the_same():
-    """With security by its proof, without it because it says the same when it is asked."""
+async def test_real_drain_announcement_is_accepted_with_or_without_security():
     for secured in (True, False):
         async with cluster("n1", "n2", security=security(secured)) as ((first, second), wires):
             await first.drain()
@@ -118,8 +112,7 @@ async def test_a_node_that_leaves_is_believed_all_the_same():
                 assert info.status == NodeStatusProto.STOPPED
 
 
-async def test_what_is_open_to_strangers_is_said():
-    """For the warning of a server that they can reach; nothing where somebody has thought of them."""
+async def test_actor_service_reports_itself_exposed_only_without_security():
     for secured in (True, False):
         async with cluster("n1", security=security(secured)) as ([node], _):
             assert (node.service.exposed is None) is secured
@@ -135,8 +128,7 @@ async def test_what_is_open_to_strangers_is_said():
     ids=["rerouted", "declined", "both"],
 )
 @pytest.mark.parametrize("source", [None, "nobody", "n2", "n1"])
-async def test_an_actor_does_not_live_twice(secured, source, claim):
-    """Only a node can say that it does not have an actor, and none can be told of itself."""
+async def test_forged_reroute_cannot_activate_an_actor_twice(secured, source, claim):
     async with cluster("n1", "n2", security=security(secured)) as ([first, second], wires):
         [key] = owned_by(second)
         assert await first.ref("Ledger", key).invoke("add", 1) == 1
@@ -159,8 +151,7 @@ async def test_an_actor_does_not_live_twice(secured, source, claim):
 
 @SECURED
 @pytest.mark.parametrize("source", [None, "nobody"])
-async def test_a_client_invokes_actors(secured, source):
-    """On the node that it has called, on others, and by a route; with a name of its own or without."""
+async def test_non_member_client_can_invoke_local_remote_and_routed_actors(secured, source):
     async with cluster("n1", "n2", security=security(secured)) as ([first, second], wires):
         here, there = *owned_by(first), *owned_by(second)
         route = MessageTargetProto(
@@ -179,8 +170,7 @@ async def test_a_client_invokes_actors(secured, source):
 
 
 @SECURED
-async def test_nobody_withdraws_what_others_have_asked(secured):
-    """Numbers are those of one stream, and a lease that is not the node's is the affair of who names it."""
+async def test_client_cannot_withdraw_invocations_of_another_stream(secured):
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
         Ledger.gates["g"] = anyio.Event()
         values = []
@@ -201,8 +191,7 @@ async def test_nobody_withdraws_what_others_have_asked(secured):
 
 @pytest.mark.slow
 @SECURED
-async def test_a_route_is_as_long_as_it_may_be(secured):
-    """A message with 30,000 nodes to pass is refused before they are looked at."""
+async def test_route_with_30000_hops_is_rejected_cheaply(secured):
     hops = MessageTargetProtoRoutedUnicast(target=[node_id(f"n{number}") for number in range(30_000)])
     question = invocation(1, "a", target=MessageTargetProto(routed_unicast_target=hops))
     async with cluster("n1", security=security(secured)) as ([node], wires), outsider(wires, node) as stub:
@@ -233,8 +222,7 @@ def bombs_of(shape):
 @SECURED
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 @pytest.mark.parametrize("shape", BOMBS)
-async def test_small_messages_that_grow(secured, what, shape):
-    """Twelve of them wait for actors that take their time, or would: others are served meanwhile."""
+async def test_compression_bombs_are_cheap_and_do_not_block_other_actor_calls(secured, what, shape):
     bombs = bombs_of(shape)
     assert len(bombs[0]) < 45_000
     settings = ChannelSettings(compression="gzip")
@@ -254,8 +242,7 @@ async def test_small_messages_that_grow(secured, what, shape):
 @pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("what", ["CPU", "memory"])
-async def test_a_full_stream(secured, what):
-    """All that a stream may hold, in messages of 50 KB: what has no room is refused, and the others have theirs."""
+async def test_stream_over_its_memory_quota_is_rejected_while_others_are_served(secured, what):
     question = partial(invocation, method="wait", arguments=json.dumps(["g", "x" * 50_000]))
     questions = [question(number, f"k{number}", source="somebody") for number in range(300)]
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
@@ -276,8 +263,7 @@ async def test_a_full_stream(secured, what):
 
 @pytest.mark.slow
 @SECURED
-async def test_answers_that_nobody_reads(secured):
-    """They wait as far as there is room for them, and nothing more is read; the node goes on."""
+async def test_client_that_reads_no_responses_holds_bounded_memory(secured):
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
         gate = "x" * 1_000_000
         Ledger.gates = {gate: anyio.Event(), gate[:9]: anyio.Event()}
@@ -317,8 +303,7 @@ class Library:
 
 @pytest.mark.slow
 @SECURED
-async def test_answers_that_are_larger_than_their_questions(secured):
-    """Those that have no room are lost, and are said to be; the room for others is not theirs."""
+async def test_responses_over_the_memory_quota_are_dropped_and_reported_as_lost(secured):
     async with cluster("n1", "c1", actor=Library, security=security(secured)) as ([node, caller], wires):
         budget, ends = node.service._budget, Counter()
         questions = [invocation(n, f"k{n}", "read", "[1000000]", kind="Library", source="x") for n in range(150)]
@@ -343,8 +328,7 @@ async def test_answers_that_are_larger_than_their_questions(secured):
 @SECURED
 @pytest.mark.parametrize("source", [None, "somebody"])
 @pytest.mark.parametrize("far", [True, False], ids=["far", "near"])
-async def test_actors_brought_to_life_one_after_the_other(secured, source, far):
-    """Somebody who calls ever new ones leaves room for others, here and on the nodes that his calls are sent on to."""
+async def test_client_flooding_new_actors_does_not_evict_those_of_other_callers(secured, source, far):
     actors = ActorSettings(max_actors=60)
     async with cluster("n1", "n2", "c1", security=security(secured), actors=actors) as ([first, second, caller], wires):
         host = second if far else first
@@ -367,8 +351,7 @@ async def test_actors_brought_to_life_one_after_the_other(secured, source, far):
 @pytest.mark.slow
 @SECURED
 @pytest.mark.parametrize("where", ["mailbox", "link"])
-async def test_a_stream_that_has_ended_costs_nothing(secured, where):
-    """What waits for an actor, here or on the next node, is gone with it; what runs comes to its end."""
+async def test_closing_a_stream_discards_its_queued_invocations(secured, where):
     async with cluster("n1", "n2", "c1", security=security(secured)) as ([first, second, caller], wires):
         host = first if where == "mailbox" else second
         [key] = owned_by(host)
@@ -390,8 +373,7 @@ async def test_a_stream_that_has_ended_costs_nothing(secured, where):
 
 
 @SECURED
-async def test_the_way_to_another_node_is_not_filled(secured):
-    """Whoever has a node send on as much as it takes leaves room in its links for the node's own callers."""
+async def test_forwarded_client_calls_cannot_fill_the_link_to_another_node(secured):
     settings = replace(FAST, max_pending=64)
     async with cluster("n1", "n2", security=security(secured), settings=settings) as ([first, second], wires):
         Ledger.gates["g"] = anyio.Event()
@@ -407,8 +389,7 @@ async def test_the_way_to_another_node_is_not_filled(secured):
 
 
 @pytest.mark.parametrize("source", [None, "somebody"])
-async def test_what_the_user_forbids(source):
-    """The function is asked for each invocation, with the call that it comes by; others go on."""
+async def test_authorize_hook_allows_or_denies_each_invocation_separately(source):
     said = []
 
     def authorize(what):

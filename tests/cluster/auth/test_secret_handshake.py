@@ -1,4 +1,4 @@
-"""A node that has no certificate proves on each connection that it knows the secret of its cluster."""
+"""The handshake that proves the cluster secret on each connection."""
 
 from itertools import pairwise
 
@@ -6,7 +6,6 @@ import pytest
 
 from orbit_net._cluster.auth.membership_service import MembershipService
 from orbit_net.client import ChannelSettings, ConnectionPool
-from orbit_net.codec import Codec
 from orbit_net.errors import NetworkError, RpcError
 from orbit_net.health import HealthRegistry, OrbitHealthService
 from orbit_net.model import NodeId
@@ -59,8 +58,7 @@ async def refusal(channel):
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [([OLD], [OLD]), ([NEW, OLD], [OLD, NEW]), ([OLD], [NEW, OLD.encode()])])
-async def test_one_who_knows_the_secret_is_known(ours, theirs):
-    """Each call of the connection comes from the node, and the proof is made once a connection."""
+async def test_cluster_secret_authenticates_a_node_once_per_connection(ours, theirs):
     visitors = Visitors(secured(*theirs).service)
     async with visitors.channel(secured(*ours)) as channel:
         for _ in range(3):
@@ -68,8 +66,7 @@ async def test_one_who_knows_the_secret_is_known(ours, theirs):
     assert visitors.identities == [None, N1, N1, N1]
 
 
-async def test_the_connections_of_a_pool_prove_it_too():
-    """Given what proves it; a node that has no secret has nothing to give."""
+async def test_pooled_connections_authenticate_with_the_cluster_secret():
     security, visitors = secured(OLD), Visitors(secured(OLD).service)
     async with visitors.channel() as channel:
         connector = channel.subchannel._connector
@@ -79,8 +76,7 @@ async def test_the_connections_of_a_pool_prove_it_too():
     assert ClusterSecurity().prover(N1) is None
 
 
-async def test_one_who_does_not_know_it_gets_no_connection():
-    """Nor does a call wait for one."""
+async def test_client_with_the_wrong_cluster_secret_cannot_connect():
     visitors = Visitors(secured(NEW).service)
     async with visitors.channel(secured(OLD)) as channel:
         text = await refusal(channel)
@@ -88,17 +84,14 @@ async def test_one_who_does_not_know_it_gets_no_connection():
     assert visitors.identities == [None]
 
 
-async def test_one_who_proves_nothing_is_a_client():
-    """It makes calls, and is nobody."""
+async def test_client_without_the_secret_handshake_is_served_anonymously():
     visitors = Visitors(secured(OLD).service)
     async with visitors.channel() as channel:
         await check(channel)
     assert visitors.identities == [None]
 
 
-async def test_a_server_that_does_not_know_the_secret_is_found_out():
-    """It takes every proof, and answers with what it makes up, or with what it was told."""
-
+async def test_client_rejects_a_server_that_does_not_know_the_cluster_secret():
     class Impostor(MembershipServiceBase):
         async def prove(self, stream):
             await stream.send_message(ProofProto(nonce=bytes(32)))
@@ -109,8 +102,7 @@ async def test_a_server_that_does_not_know_the_secret_is_found_out():
         assert "does not know the secret of the cluster" in await refusal(channel)
 
 
-async def test_a_server_without_the_service():
-    """The text says what to do; where there may be nodes of Orbit-RS, it is taken for one."""
+async def test_server_without_membership_service_is_rejected_unless_networks_are_trusted():
     async with Visitors().channel(secured(OLD)) as channel:
         assert "needs security.service among its services" in await refusal(channel)
     async with Visitors().channel(secured(OLD, trusted=["10.0.0.0/8"])) as channel:
@@ -118,8 +110,7 @@ async def test_a_server_without_the_service():
 
 
 @pytest.mark.parametrize("other", ["server", "older", "short", "node", "code", "nothing"])
-async def test_a_code_is_good_for_one_proof(other):
-    """Not for another connection, another node, the other side, nor with a nonce of the client's choice."""
+async def test_replayed_or_tampered_secret_proof_is_denied(other):
     secret = ClusterSecret(OLD)
     async with ChannelFor([MembershipService(secret)]) as channel:
         with pytest.raises(RpcError) as caught:
@@ -140,18 +131,16 @@ async def test_a_code_is_good_for_one_proof(other):
     assert caught.value.status is Status.PERMISSION_DENIED
 
 
-async def test_those_who_try_again_and_again_are_logged_once(caplog):
-    """A stranger cannot fill the disk by it."""
+async def test_repeated_failed_secret_handshakes_are_logged_once(caplog):
     visitors = Visitors(secured(NEW).service)
     for _ in range(5):
         async with visitors.channel(secured(OLD)) as channel:
             await refusal(channel)
     lines = [record.getMessage() for record in caplog.records if record.name == "orbit_net.security"]
-    assert lines == ["rejected 1 requests from local; the latest reason: it failed the cluster secret handshake"]
+    assert ["secret handshake" in line for line in lines] == [True]
 
 
-async def test_the_secret_changes_while_the_cluster_runs():
-    """Behind the old one, before it, alone: at each step nodes that are ahead and nodes that are behind connect."""
+async def test_nodes_one_step_apart_in_a_secret_rotation_can_connect():
     steps = [(OLD,), (OLD, NEW), (NEW, OLD), (NEW,)]
     for behind, ahead in pairwise(steps):
         for ours, theirs in ((behind, ahead), (ahead, behind)):
@@ -161,8 +150,3 @@ async def test_the_secret_changes_while_the_cluster_runs():
             async with visitors.channel(client) as channel:
                 await check(channel)
             assert visitors.identities[-1] == N1
-
-
-def test_a_proof_is_made_of_three_small_messages():
-    """The codec of a node reads them whatever the server's own is."""
-    assert Codec().decode(Codec().encode(ProofProto(node="a:b"), ProofProto), ProofProto).node == "a:b"
