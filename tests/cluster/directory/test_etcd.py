@@ -1,5 +1,6 @@
-"""The directory in a real etcd: one owner, leases, restarts, lost members, logging in, TLS."""
+"""The directory on a real etcd: ownership, leases, restarts, authentication, TLS and maintenance."""
 
+import shutil
 from collections import Counter
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -8,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import anyio
 import pytest
 
+from orbit_net.client import Channel
 from orbit_net.directory import EtcdClient, EtcdNodeResolver, by_tags
 from orbit_net.errors import AddressableNotFound, ConfigurationError, NodeNotFound, OrbitError, OrbitTimeout, RpcError
 from orbit_net.model import (
@@ -20,6 +22,7 @@ from orbit_net.model import (
     NodeStatus,
     StringKey,
 )
+from orbit_net.proto import etcdserverpb as pb
 from orbit_net.proto.authpb import Permission, PermissionType
 from orbit_net.proto.etcdserverpb import (
     AuthEnableRequest,
@@ -28,7 +31,7 @@ from orbit_net.proto.etcdserverpb import (
     AuthUserAddRequest,
     AuthUserGrantRoleRequest,
 )
-from orbit_net.proto.etcdserverpb.services import AuthStub
+from orbit_net.proto.etcdserverpb.services import AuthStub, KvStub, MaintenanceStub
 from orbit_net.testing import virtual_time
 from support.certificates import Site
 from support.etcd_server import FAST, STEADY, etcd, forsake
@@ -53,8 +56,7 @@ def resolver(servers, node=None, *, settings=STEADY, **options):
     return EtcdNodeResolver([server.endpoint for server in servers], node=node, settings=settings, **options)
 
 
-async def test_twenty_claimants_find_one_owner():
-    """20 resolvers, each with its own node, place the same actors at once: all of them name the same owners."""
+async def test_concurrent_resolvers_agree_on_one_owner_per_actor():
     async with etcd() as servers, AsyncExitStack() as stack:
         resolvers = []
         for number in range(20):
@@ -76,8 +78,7 @@ async def test_twenty_claimants_find_one_owner():
         assert Counter(pair.lease != 0 for pair in held.kvs) == {True: 10}
 
 
-async def test_where_actors_may_be():
-    """By tags, and never on a node that has no room for any; a node that is full has them placed elsewhere."""
+async def test_etcd_placement_respects_node_tags_and_capacity():
     tagged = [
         replace(info(name, "Account"), capabilities=NodeCapabilities(("Account",), most, {"zone": zone}))
         for name, most, zone in (("n1", 1, "a"), ("n2", None, "a"), ("n3", None, "b"), ("n4", 0, "a"))
@@ -96,8 +97,7 @@ async def test_where_actors_may_be():
             await first.resolve_elsewhere(actor("new"), {NodeId("n1"), NodeId("n2")})
 
 
-async def test_what_a_node_holds():
-    """Its membership, and the right to each actor that it owns, until when it may believe in them."""
+async def test_node_reports_its_own_and_its_actors_leases_until_it_stops():
     async with etcd() as servers, resolver(servers) as asking, resolver(servers, info("n1", "Account")) as holding:
         before = datetime.now(UTC)
         assert await holding.resolve_addressable(actor(1)) == NodeId("n1")
@@ -112,8 +112,7 @@ async def test_what_a_node_holds():
         assert (holding.node_lease, holding.lease_of(actor(1))) == (None, None)
 
 
-async def test_members_come_drain_and_go():
-    """Every member sees the others join, drain and leave; what they owned is free, and goes elsewhere."""
+async def test_resolver_sees_other_nodes_join_drain_and_leave():
     async with etcd() as servers, resolver(servers, info("n1", "Account")) as first:
         seen = []
         first.subscribe(lambda node, status: seen.append((node.key, status)))
@@ -137,11 +136,10 @@ async def test_members_come_drain_and_go():
             await first.resolve_node(NodeId("n2"))
         with pytest.raises(AddressableNotFound):
             await first.resolve_addressable(actor("a", "Ledger"))
-        assert repr(first).startswith("<EtcdNodeResolver of 1 nodes, ")
+        assert " 1 node" in repr(first)
 
 
-async def test_a_killed_nodes_actors_move_when_its_lease_runs_out():
-    """A node that says nothing any more is gone after its lease, and its actors with it."""
+async def test_actors_of_a_killed_node_move_when_its_lease_expires():
     async with etcd() as servers, resolver(servers, info("n1", "Account")) as first:
         async with resolver(servers, info("n2", "Ledger"), settings=FAST) as second:
             reference = actor("x", "Ledger")
@@ -156,8 +154,7 @@ async def test_a_killed_nodes_actors_move_when_its_lease_runs_out():
             assert [node.id.key for node in first.nodes] == ["n1", "n3"]
 
 
-async def test_a_node_that_loses_its_lease_says_so_and_comes_back():
-    """Its subscribers hear STOPPED, then ACTIVE; what it owned is free."""
+async def test_node_with_a_revoked_lease_notifies_subscribers_and_rejoins():
     async with etcd() as servers, resolver(servers, info("n1", "Account")) as first:
         seen = []
         first.subscribe(lambda node, status: seen.append(status))
@@ -170,8 +167,7 @@ async def test_a_node_that_loses_its_lease_says_so_and_comes_back():
         assert await first.resolve_addressable(actor("a")) == NodeId("n1")
 
 
-async def test_a_node_that_starts_again_takes_over_its_own_name():
-    """Its earlier life's lease is revoked at once, with the actors of that life."""
+async def test_restarted_node_replaces_its_old_registration_and_claims():
     async with etcd() as servers:
         early = resolver(servers, info("n1", "Account"))
         async with early:
@@ -183,8 +179,7 @@ async def test_a_node_that_starts_again_takes_over_its_own_name():
             assert not answer.kvs
 
 
-async def test_etcd_restarted_under_load():
-    """Nothing hangs: each question has an answer or an error in its time, and afterwards all are answered again."""
+async def test_lookups_and_watches_recover_after_etcd_restarts_under_load():
     async with etcd() as servers, resolver(servers, info("n1", "Account")) as first:
         over, answered, failed = False, Counter(), Counter()
 
@@ -228,8 +223,7 @@ async def asked(resolver, reference):
                 await anyio.sleep(0.05)
 
 
-async def test_a_cluster_of_three_goes_on_without_one():
-    """Whichever member is killed, questions, leases and watches go on at the others."""
+async def test_directory_survives_the_loss_of_one_of_three_etcd_members():
     async with etcd(3) as servers, resolver(servers, info("n1", "Account"), settings=FAST) as first:
         assert await first.resolve_addressable(actor("before")) == NodeId("n1")
         killed = first._client._current
@@ -246,8 +240,7 @@ async def test_a_cluster_of_three_goes_on_without_one():
             await until(lambda: first.lease is not None)
 
 
-async def test_user_and_password():
-    """Questions, leases and watches carry a token; a wrong password and none are refused; a lost token is renewed."""
+async def test_etcd_login_renews_lost_tokens_and_rejects_wrong_passwords():
     async with etcd() as servers:
         async with EtcdClient([servers[0].endpoint], settings=FAST) as client:
             every = Permission(perm_type=PermissionType.READWRITE, key=b"/", range_end=b"0")
@@ -291,8 +284,7 @@ async def test_user_and_password():
         EtcdClient([])
 
 
-async def test_nobody_there():
-    """Entering without an etcd ends with OrbitTimeout, in time."""
+async def test_opening_a_resolver_times_out_when_etcd_is_unreachable():
     nobody = EtcdNodeResolver(["127.0.0.1:1"], settings=replace(FAST, timeout=0.3))
     async with virtual_time(patience=0.1):  # for the refusal, which is the system's
         with pytest.raises(OrbitTimeout, match=r"127.0.0.1:1 timed out; .*refused"):
@@ -300,8 +292,7 @@ async def test_nobody_there():
                 pass
 
 
-async def test_tls(tmp_path):
-    """Questions, leases and watches go over TLS with a certificate of our own; a stranger's server is not trusted."""
+async def test_resolver_works_over_mtls_and_rejects_an_untrusted_etcd(tmp_path):
     for name in ("ours", "theirs"):
         (tmp_path / name).mkdir()
     site, other = Site(tmp_path / "ours"), Site(tmp_path / "theirs")
@@ -332,3 +323,63 @@ async def test_tls(tmp_path):
             told = str(raised.value)
 
         await until_begun(distrust, lambda: "certificate" in told, first=0.5)
+
+
+async def test_etcd_restore_keeps_clients_working_and_fencing_tokens_growing(tmp_path):
+    async with etcd() as servers:
+        [server] = servers
+        server.kill()
+        shutil.copytree(server.folder, tmp_path / "backup")
+        server.start()
+        await server.ready()
+        async with Channel(server.endpoint) as channel:
+            for _ in range(50):
+                await KvStub(channel).put(pb.PutRequest(key=b"other"), timeout=HANG)
+        async with resolver(servers, info("a", "Account")) as node, resolver(servers) as client:
+            await client.resolve_addressable(actor("ann"))
+            before, lease = (await node.claim(actor("ann"))).fence, node.lease
+            server.kill()
+            shutil.rmtree(server.folder)
+            shutil.copytree(tmp_path / "backup", server.folder)
+            server.start()
+            await until(lambda: node.lease not in (None, lease) and client.incarnation_of(NodeId("a")) == node.lease)
+            assert await client.resolve_addressable(actor("ann")) == NodeId("a")
+            assert (await node.claim(actor("ann"))).fence > before
+
+
+async def test_node_keeps_working_when_etcd_authentication_is_enabled():
+    async with etcd(extra=["--bcrypt-cost=4"]) as servers, Channel(servers[0].endpoint) as channel:
+        async with resolver(servers, info("a", "Account"), user="root", password="test") as node:
+            auth = AuthStub(channel).having(timeout=HANG)
+            await auth.user_add(pb.AuthUserAddRequest(name="root", password="test"))
+            await auth.role_add(pb.AuthRoleAddRequest(name="root"))
+            await auth.user_grant_role(pb.AuthUserGrantRoleRequest(user="root", role="root"))
+            await auth.auth_enable(pb.AuthEnableRequest())
+            for name in ("without a token", "with an invalid one"):
+                async with anyio.create_task_group() as tasks:
+                    for number in range(20):
+                        tasks.start_soon(node.resolve_addressable, actor(f"{name} {number}"))
+                assert node.cached_owner(actor(f"{name} 19")) == NodeId("a")
+                node._client._token = "expired"
+
+
+async def test_owners_are_found_under_the_nospace_alarm():
+    async with etcd() as servers, resolver(servers, info("a", "Account")) as node:
+        await node.resolve_addressable(actor("ann"))
+        async with Channel(servers[0].endpoint) as channel, resolver(servers) as client:
+            maintenance = MaintenanceStub(channel).having(timeout=HANG)
+            member = (await maintenance.status(pb.StatusRequest())).header.member_id
+            await maintenance.alarm(pb.AlarmRequest(pb.AlarmRequestAlarmAction.ACTIVATE, member, pb.AlarmType.NOSPACE))
+            assert await client.resolve_addressable(actor("ann")) == NodeId("a")
+            with pytest.raises(RpcError, match="database space exceeded"):
+                await client.resolve_addressable(actor("bob"))
+
+
+async def test_quiet_watch_gets_progress_responses(monkeypatch):
+    """Without them the resolver takes etcd for dead, and reads everything again."""
+    async with etcd() as servers:
+        client, responses = resolver(servers, settings=replace(FAST, lease=6)), []
+        monkeypatch.setattr(client, "_see", responses.append)
+        async with client:
+            await until(lambda: client.syncs > 1 or any(not (one.created or one.events) for one in responses))
+            assert client.syncs == 1

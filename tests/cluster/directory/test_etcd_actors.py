@@ -39,8 +39,7 @@ async def member(endpoint, settings, name, *types, most=None):
             yield node
 
 
-async def test_a_node_drains_and_another_dies_and_every_invocation_ends_well():
-    """Callers go on while one node leaves and one vanishes: each of their invocations gets its value in the end."""
+async def test_idempotent_calls_succeed_while_one_node_drains_and_another_dies():
     Ledger.log.clear()
     async with etcd() as [server], AsyncExitStack() as stack:
         caller, first, second, third = [
@@ -80,8 +79,7 @@ async def test_a_node_drains_and_another_dies_and_every_invocation_ends_well():
         assert first.status is NodeStatus.STOPPED
 
 
-async def test_a_full_node_leaves_actors_to_others():
-    """What is too much for it is placed elsewhere, and stays there; each actor lives once."""
+async def test_etcd_directory_places_actors_elsewhere_when_a_node_is_full():
     Ledger.log.clear()
     async with etcd() as [server], AsyncExitStack() as stack:
         caller, small, large = [
@@ -114,8 +112,7 @@ def processes(backend, endpoint, leases):
             process.stdout.close()
 
 
-async def test_the_actors_of_a_killed_process_move(anyio_backend_name):
-    """SIGKILL of a node while its actors are called: each call ends, and the actors live on at the other node."""
+async def test_actors_of_a_killed_process_move_to_the_surviving_node(anyio_backend_name):
     async with etcd() as [server]:
         with processes(anyio_backend_name, server.endpoint, {"p1": FAST.lease, "p2": STEADY.lease}) as nodes:
             async with EtcdNodeResolver([server.endpoint], settings=STEADY) as directory:

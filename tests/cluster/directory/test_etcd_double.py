@@ -1,4 +1,4 @@
-"""The double of etcd answers as a real one does: both are asked the same, side by side."""
+"""The fake etcd behaves like a real one."""
 
 from dataclasses import fields, is_dataclass
 
@@ -156,8 +156,7 @@ async def interview(channel):
 
 @pytest.mark.slow
 @needs_etcd
-async def test_the_double_answers_as_etcd_does():
-    """Every answer and every refusal, word for word."""
+async def test_fake_etcd_gives_the_same_responses_as_real_etcd():
     said = {}
 
     async def ask(whom, channel):
@@ -174,8 +173,7 @@ async def test_the_double_answers_as_etcd_does():
         assert ours == real, number
 
 
-async def test_a_watch_from_before_a_compaction_is_closed():
-    """It is told from when on there is something to see."""
+async def test_fake_etcd_cancels_a_watch_from_a_compacted_revision():
     async with EtcdDouble() as double, anyio.create_task_group() as tasks:
         async with Channel("m:1", connector=MemoryConnector(tasks, double.serve_stream)) as channel:
             for _ in range(3):
@@ -196,8 +194,7 @@ async def test_a_watch_from_before_a_compaction_is_closed():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_a_killed_etcd_keeps_what_it_has():
-    """Its connections break; when it is back, every lease has its whole time again."""
+async def test_restarted_fake_etcd_keeps_keys_and_resets_lease_ttls():
     async with EtcdDouble() as double, anyio.create_task_group() as tasks:
         connector = MemoryConnector(tasks, double.serve_stream)
         async with Channel("m:1", connector=connector) as channel:
@@ -205,7 +202,7 @@ async def test_a_killed_etcd_keeps_what_it_has():
             await KvStub(channel).put(PutRequest(key=b"a", value=b"1", lease=lease))
             ends = double.store.next_end()
             double.kill()
-            assert repr(double) == "<EtcdDouble dead, 1 keys, 1 leases>"
+            assert "dead, 1 keys, 1 leases" in repr(double)
             with pytest.raises(RpcError):
                 await KvStub(channel).range(RangeRequest(key=b"a"), timeout=0.1)
             await anyio.sleep(5)

@@ -1,4 +1,4 @@
-"""Each public coroutine of the etcd directory is cancelled at every checkpoint that it has, and it works on."""
+"""Cancellation of each public coroutine of the etcd directory at every checkpoint."""
 
 import anyio
 import pytest
@@ -23,8 +23,7 @@ def actor(key):
     return AddressableReference("Ledger", StringKey(str(key)))
 
 
-async def test_questions():
-    """An actor is placed or not, a node is found or not; asked again, all say the same."""
+async def test_resolvers_agree_after_a_lookup_or_release_is_cancelled():
     async with etcd() as [server]:
         async with (
             EtcdNodeResolver([server.endpoint], node=info("n1"), settings=STEADY) as first,
@@ -60,8 +59,7 @@ async def test_questions():
             assert not any(len(channel.timers) for channel in first._client._channels)
 
 
-async def test_membership():
-    """A node has joined or not, drains or not; leaving the block takes it out either way."""
+async def test_cancelled_join_or_drain_leaves_no_node_registered_after_close():
     async with etcd() as [server]:
         async with EtcdNodeResolver([server.endpoint], settings=STEADY) as onlooker:
 
@@ -90,8 +88,7 @@ async def test_membership():
             assert onlooker.nodes == (), "nobody is left"
 
 
-async def test_entering_and_leaving():
-    """A resolver whose entering was cancelled holds nothing; one that is left early has left."""
+async def test_node_can_register_again_after_its_resolver_is_cancelled_at_any_point():
     async with etcd() as [server]:
 
         async def enter(knife):
@@ -108,8 +105,7 @@ async def test_entering_and_leaving():
         await at_every_checkpoint(enter, stride=1.1)
 
 
-async def test_a_status_that_was_cut_off_is_told_with_the_next_keepalive():
-    """A drain that nobody heard of is not forgotten."""
+async def test_cancelled_status_change_is_published_with_the_next_keepalive():
     async with etcd() as [server]:
         async with (
             EtcdNodeResolver([server.endpoint], settings=FAST) as onlooker,

@@ -1,4 +1,4 @@
-"""Nodes as they are kept by others: what could not be connected to is no node."""
+"""Encoding and validation of the node records in a directory."""
 
 import logging
 
@@ -21,8 +21,7 @@ N1 = NodeInfo(NodeId("n1"), "n1.example", 50_051, NodeCapabilities(("Ledger",)))
 
 
 @pytest.mark.parametrize("url", ["n1", "10.0.0.1", "::1", "http://n1", "https://n1.example"])
-def test_what_can_be_connected_to(url):
-    """Comes back as it was."""
+def test_node_record_with_a_valid_address_round_trips(url):
     info = NodeInfo(NodeId("n1"), url, 1)
     assert decode_node(encode_node(info)) == info
 
@@ -43,16 +42,13 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_what_cannot(name):
-    """Is refused with its field."""
+def test_node_record_with_an_unusable_address_fails_to_decode(name):
     with pytest.raises(DecodeError, match="NodeInfoProto"):
         decode_node(Codec().encode(HOSTILE[name], NodeInfoProto))
 
 
 @pytest.mark.anyio
-async def test_etcd_holds_what_is_no_node(caplog):
-    """It is left out, with one warning however often it is read; the others are there, and actors are placed."""
-
+async def test_invalid_etcd_records_are_ignored_with_one_warning_each(caplog):
     def warnings():
         return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
 
@@ -84,15 +80,13 @@ async def test_etcd_holds_what_is_no_node(caplog):
         await wires.close()
 
 
-def test_a_node_that_the_others_would_leave_out():
-    """Is told so when it registers."""
+def test_registering_a_node_with_a_unix_address_is_rejected():
     with pytest.raises(ConfigurationError, match="default:n1 cannot be registered"):
         EtcdNodeResolver(["etcd:1"], node=NodeInfo(NodeId("n1"), "unix:/run/n1", 1))
 
 
 @pytest.mark.anyio
-async def test_who_belongs_to_a_cluster():
-    """Those that are listed; everybody where a directory of a user's does not say, and nobody where it fails."""
+async def test_membership_lookup_allows_all_if_unsupported_and_none_if_it_raises():
     known, unknown = N1.id, NodeId("n2")
     assert [Lookup(StaticNodeResolver([N1])).knows(node) for node in (known, unknown)] == [True, False]
     assert Lookup(object()).knows(unknown)

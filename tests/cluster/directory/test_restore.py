@@ -58,7 +58,7 @@ async def restore(etcd, backup, *, writes=0):
 
 
 @pytest.mark.parametrize("rebuilt", [False, True])
-async def test_token_grows_when_no_node_survives_the_restore(rebuilt):
+async def test_fencing_token_grows_when_no_node_survives_an_etcd_restore(rebuilt):
     async with directory() as (members, resolver):
         empty = members.etcd.backup()
         async with resolver("a") as first:
@@ -72,7 +72,7 @@ async def test_token_grows_when_no_node_survives_the_restore(rebuilt):
             assert before < await activate(third) < 2**63
 
 
-async def test_running_node_keeps_tokens_above_those_of_a_clock_that_was_ahead():
+async def test_fencing_tokens_keep_growing_after_a_clock_rollback_and_a_restore():
     async with directory() as (members, resolver), resolver("a") as node:
         backup = members.etcd.backup()
         members.step += YEAR
@@ -86,7 +86,7 @@ async def test_running_node_keeps_tokens_above_those_of_a_clock_that_was_ahead()
         assert tokens == sorted(set(tokens))
 
 
-async def test_frequent_claims_write_the_offset_once_a_second():
+async def test_frequent_claims_write_the_fencing_offset_once_a_second():
     async with directory() as (members, resolver), resolver("a") as node:
         for number in range(20):
             await activate(node, str(number))
@@ -94,7 +94,7 @@ async def test_frequent_claims_write_the_offset_once_a_second():
         assert members.etcd.store.keys[b"/orbit/default/fence"].version == 3
 
 
-async def test_tokens_stay_revisions_while_a_node_of_the_previous_release_is_registered():
+async def test_fencing_tokens_stay_revisions_while_an_older_node_is_registered():
     async with directory() as (members, resolver):
         store = members.etcd.store
         lease = store.grant(LEASE, 0, anyio.current_time())
@@ -107,7 +107,7 @@ async def test_tokens_stay_revisions_while_a_node_of_the_previous_release_is_reg
 
 
 @pytest.mark.parametrize("junk", [b"", b"-5", b"text", b"9" * 30])
-async def test_invalid_offset_is_replaced(junk):
+async def test_invalid_fencing_offset_in_etcd_is_replaced(junk):
     async with directory() as (members, resolver), resolver("a") as node:
         before = await activate(node)
         members.etcd.store.put(PutRequest(key=b"/orbit/default/fence", value=junk))

@@ -1,4 +1,4 @@
-"""The static directory: the same answer everywhere, and what is learnt on the way."""
+"""StaticNodeResolver: placement, status changes and leases."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -20,8 +20,7 @@ def owners(directory):
     return {key: directory.cached_owner(key) for key in KEYS}
 
 
-async def test_every_node_gives_the_same_answer_and_spreads_the_actors():
-    """The order of the list does not matter; each node has its share."""
+async def test_static_placement_is_balanced_and_independent_of_node_order():
     first, second = StaticNodeResolver(NODES), StaticNodeResolver(NODES[::-1])
     assert owners(first) == owners(second)
     shares = [list(owners(first).values()).count(info.id) for info in NODES]
@@ -30,8 +29,7 @@ async def test_every_node_gives_the_same_answer_and_spreads_the_actors():
     assert await first.resolve_node(NodeId("b")) == "b:1"
 
 
-async def test_a_node_that_drains_moves_its_own_actors_alone():
-    """And gets the same ones back when it is active again; subscribers hear of both."""
+async def test_draining_a_node_reassigns_only_its_own_actors():
     directory, seen = StaticNodeResolver(NODES, local=NodeId("a")), []
     stop = directory.subscribe(lambda node, status: seen.append((node.key, status)))
     before = owners(directory)
@@ -48,8 +46,7 @@ async def test_a_node_that_drains_moves_its_own_actors_alone():
     assert directory.others() == (NodeId("b"),)
 
 
-async def test_whether_waiting_may_help():
-    """Where nodes that host the type have left and may come back; not for a node that leaves as well."""
+async def test_missing_host_is_retryable_only_if_an_eligible_node_may_return():
     here = NodeInfo(NodeId("d"), "d", 1, NodeCapabilities(("Ghost",)))
     nodes = [NODES[0], here]
     directory = StaticNodeResolver(nodes, local=here.id, placement=lambda reference, _: str(reference.key) != "lost")
@@ -67,8 +64,7 @@ async def test_whether_waiting_may_help():
     assert not await is_retryable("Account", "1")
 
 
-async def test_nodes_that_come_and_go_count_at_once():
-    """Whoever has been asked for already is where the hash has it among the nodes of now, long names too."""
+async def test_adding_or_removing_a_node_updates_cached_placements_immediately():
     long = AddressableReference("Account", StringKey("x" * 1_000))
     directory = StaticNodeResolver(NODES[:2])
     before = owners(directory) | {long: directory.cached_owner(long)}
@@ -78,8 +74,7 @@ async def test_nodes_that_come_and_go_count_at_once():
     assert owners(directory) | {long: directory.cached_owner(long)} == before
 
 
-async def test_what_a_node_sends_away_is_elsewhere():
-    """Until it says ACTIVE again; where it was found counts more than who sent it away before."""
+async def test_disowned_actor_is_placed_elsewhere_until_the_node_is_active_again():
     directory, key = StaticNodeResolver(NODES), KEYS[0]
     first = directory.cached_owner(key)
     directory.disowned(key, first)
@@ -95,8 +90,7 @@ async def test_what_a_node_sends_away_is_elsewhere():
     assert directory.cached_owner(key) == second
 
 
-async def test_what_is_not_listed_is_not_found():
-    """A node, a type, and a list that names a node twice."""
+async def test_static_resolver_rejects_unknown_nodes_unknown_types_and_duplicates():
     directory = StaticNodeResolver(NODES)
     with pytest.raises(NodeNotFound):
         await directory.resolve_node(NodeId("d"))
@@ -109,8 +103,7 @@ async def test_what_is_not_listed_is_not_found():
     assert choose(KEYS[0], []) is None
 
 
-async def test_a_node_without_room_for_any_gets_none():
-    """``max_addressables`` of 0: the others share its actors, and nobody is asked in vain."""
+async def test_node_with_zero_capacity_is_assigned_no_actors():
     directory = StaticNodeResolver([*NODES, NodeInfo(NodeId("d"), "d", 1, NodeCapabilities(("Account",), 0))])
     assert owners(directory) == owners(StaticNodeResolver(NODES))
     here = NodeId("a")
@@ -120,8 +113,7 @@ async def test_a_node_without_room_for_any_gets_none():
         assert StaticNodeResolver(NODES, local=local).has_room(10**9)
 
 
-async def test_tags_say_where_actors_may_be():
-    """By type; and a placement of one's own may look at the actor and at the node."""
+async def test_static_placement_honours_tags_and_custom_predicates():
     tagged = [replace(info, capabilities=replace(info.capabilities, tags={"zone": info.id.key})) for info in NODES]
     zoned = StaticNodeResolver(tagged, placement=by_tags({"Account": {"zone": "b"}, "Ghost": {"zone": "nowhere"}}))
     assert set(owners(zoned).values()) == {NodeId("b")}
@@ -134,8 +126,7 @@ async def test_tags_say_where_actors_may_be():
     assert {key for key in KEYS if found[key] == NodeId("a")} == {key for key in KEYS if int(str(key.key)) % 2 == 0}
 
 
-async def test_a_lease_that_is_over():
-    """The node counts as stopped, everybody who wants to know hears of it, and a new lease brings it back."""
+async def test_node_with_an_expired_lease_counts_as_stopped_until_renewed():
     now = datetime(2026, 1, 1, tzinfo=UTC)
     time, minute = [now], timedelta(minutes=1)
 

@@ -1,4 +1,4 @@
-"""A real etcd and ours are asked the same, and say the same: every answer, every refusal, every event."""
+"""Differential test of the key space against a real etcd: responses, errors and events."""
 
 from random import Random
 
@@ -14,8 +14,7 @@ pytestmark = [pytest.mark.anyio, needs_etcd]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
-async def test_random_requests_have_the_same_answers(seed):
-    """1,000 reads, writes, transactions, compactions and leases; then the history, watched from various revisions."""
+async def test_keyspace_and_real_etcd_respond_identically_to_random_requests(seed):
     requests = Requests(Random(seed))
     async with keyspace_cluster() as cluster, etcd() as [server], Channel(server.endpoint) as channel:
         ours, real = Client(cluster["a"].channel), Client(channel)

@@ -9,7 +9,7 @@ from support.keyspace_members import members
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-async def test_stm_mutex_and_election_lose_no_update():
+async def test_go_client_stm_mutex_and_election_lose_no_update():
     """With each recipe, two clients on each node increment one counter ten times each."""
     program = go_program("clientv3")
     async with members(3) as servers:

@@ -1,4 +1,4 @@
-"""The directory of actors in our own cluster: the tests that a real etcd passes, as they are."""
+"""The tests of the etcd directory, run against the key space."""
 
 import pytest
 
@@ -13,14 +13,28 @@ def _ours(monkeypatch):
     monkeypatch.setattr(test_etcd, "etcd", members)
 
 
-test_members_come_drain_and_go = test_etcd.test_members_come_drain_and_go
-test_where_actors_may_be = test_etcd.test_where_actors_may_be
-test_what_a_node_holds = test_etcd.test_what_a_node_holds
-test_a_node_that_loses_its_lease = test_etcd.test_a_node_that_loses_its_lease_says_so_and_comes_back
-test_a_node_that_starts_again = test_etcd.test_a_node_that_starts_again_takes_over_its_own_name
+test_resolver_sees_other_nodes_join_drain_and_leave = test_etcd.test_resolver_sees_other_nodes_join_drain_and_leave
+test_etcd_placement_respects_node_tags_and_capacity = test_etcd.test_etcd_placement_respects_node_tags_and_capacity
+test_node_reports_its_own_and_its_actors_leases_until_it_stops = (
+    test_etcd.test_node_reports_its_own_and_its_actors_leases_until_it_stops
+)
+test_node_with_a_revoked_lease_notifies_subscribers_and_rejoins = (
+    test_etcd.test_node_with_a_revoked_lease_notifies_subscribers_and_rejoins
+)
+test_restarted_node_replaces_its_old_registration_and_claims = (
+    test_etcd.test_restarted_node_replaces_its_old_registration_and_claims
+)
 
 slow = pytest.mark.slow
-test_a_killed_nodes_actors_move = slow(test_etcd.test_a_killed_nodes_actors_move_when_its_lease_runs_out)
-test_restarted_under_load = slow(test_etcd.test_etcd_restarted_under_load)
-test_three_go_on_without_one = slow(test_etcd.test_a_cluster_of_three_goes_on_without_one)
-test_twenty_claimants = slow(test_etcd.test_twenty_claimants_find_one_owner)
+test_actors_of_a_killed_node_move_when_its_lease_expires = slow(
+    test_etcd.test_actors_of_a_killed_node_move_when_its_lease_expires
+)
+test_lookups_and_watches_recover_after_etcd_restarts_under_load = slow(
+    test_etcd.test_lookups_and_watches_recover_after_etcd_restarts_under_load
+)
+test_directory_survives_the_loss_of_one_of_three_etcd_members = slow(
+    test_etcd.test_directory_survives_the_loss_of_one_of_three_etcd_members
+)
+test_concurrent_resolvers_agree_on_one_owner_per_actor = slow(
+    test_etcd.test_concurrent_resolvers_agree_on_one_owner_per_actor
+)

@@ -22,8 +22,7 @@ async def ask(asked, *arguments):
     return printed
 
 
-async def test_leases():
-    """Granted, attached, listed, kept alive, revoked."""
+async def test_etcdctl_can_grant_list_renew_and_revoke_leases():
     async with members(3) as servers:
         granted = await ask(servers[1], "lease", "grant", "60")
         [lease] = re.findall(r"lease (\w+) granted with TTL\(60s\)", granted)
@@ -38,8 +37,7 @@ async def test_leases():
         assert await ask(servers[2], "get", "a") == ""
 
 
-async def test_what_operators_do(tmp_path):
-    """Status and health of all members, compaction, defragmentation, a snapshot, members that come and go."""
+async def test_etcdctl_maintenance_and_member_commands_work_against_the_keyspace(tmp_path):
     async with members(3, newcomers=1) as servers:
         status = (await ask(servers[:3], "endpoint", "status")).splitlines()
         assert sorted(line.split(", ")[4] for line in status) == ["false", "false", "true"]
@@ -58,8 +56,7 @@ async def test_what_operators_do(tmp_path):
         assert "removed" in await ask(servers[1], "member", "remove", listed[3].split(",")[0])
 
 
-async def test_one_holds_a_lock_at_a_time():
-    """etcdctl's locks and elections stand on leases, transactions and watches: they are taken in turn."""
+async def test_etcdctl_lock_has_one_holder_at_a_time():
     async with members(3) as servers:
         running, most, ended = 0, 0, 0
 

@@ -1,4 +1,4 @@
-"""Calls to a key space are cancelled at every step that they have, and nothing is left behind."""
+"""Cancellation of key space calls at every checkpoint."""
 
 import pytest
 
@@ -22,8 +22,7 @@ pytestmark = pytest.mark.anyio
 
 
 @pytest.mark.slow
-async def test_calls_by_way_of_a_follower():
-    """A write is done or not; the next one is, and reads see what it was."""
+async def test_follower_keeps_serving_after_a_cancelled_put_or_keepalive():
     async with keyspace_cluster("ab") as cluster:
         kv = KvStub(cluster["b"].channel)
 
@@ -50,8 +49,7 @@ async def test_calls_by_way_of_a_follower():
         await at_every_checkpoint(keep_alive, stride=1.2)
 
 
-async def test_watches():
-    """Whenever the client goes, its watches go with it."""
+async def test_cancelled_watch_client_leaves_no_watch_on_the_server():
     async with keyspace_cluster() as cluster:
         kv, watches = KvStub(cluster["a"].channel), cluster["a"].etcd._watches
         await kv.put(PutRequest(key=b"k"))
@@ -69,8 +67,7 @@ async def test_watches():
         await at_every_checkpoint(try_it, stride=1.1)
 
 
-async def test_opening_and_closing():
-    """A server that was cancelled while it opened, or closed, holds nothing of its node."""
+async def test_cancelled_keyspace_server_leaves_no_subscriptions_behind():
     consensus, keyspace = RaftConsensus(NodeId("a"), [NodeId("a")]), Keyspace()
 
     async def life():

@@ -1,4 +1,4 @@
-"""A command that deletes many keys is applied in steps, and nobody sees a part of it."""
+"""Large deletions are applied in steps and stay atomic for readers."""
 
 import anyio
 import pytest
@@ -74,7 +74,7 @@ def test_snapshot_and_direct_read_see_no_partial_deletion():
     )
 
 
-def test_overridden_apply_is_called():
+def test_keyspace_subclass_that_overrides_apply_is_not_applied_stepwise():
     class Audited(Keyspace):
         def apply(self, index, command):
             return super().apply(index, command)
@@ -84,7 +84,7 @@ def test_overridden_apply_is_called():
 
 
 @pytest.mark.anyio
-async def test_node_takes_turns_during_a_deletion_and_reads_wait_for_it():
+async def test_large_deletion_yields_to_the_event_loop_and_reads_wait_for_it():
     async with keyspace_cluster() as cluster, anyio.create_task_group() as tasks:
         node = cluster["a"]
         versions = filled(node.keyspace).versions

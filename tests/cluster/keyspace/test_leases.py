@@ -1,8 +1,11 @@
-"""Leases: the leader's clock, and what becomes of it when another one leads."""
+"""Lease expiry, renewal and leader changes."""
+
+from random import Random
 
 import anyio
 import pytest
 
+from orbit_net._cluster.keyspace.core.lease_clock import LeaseClock
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -51,8 +54,7 @@ async def ended(cluster, lease):
     return when
 
 
-async def test_a_lease_runs_out_with_its_keys():
-    """When its time is up, and not before; one that is kept alive, by whichever node, lives on."""
+async def test_lease_expires_with_its_keys_unless_kept_alive_through_any_node():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         began = anyio.current_time()
         for lease, seconds in ((1, 10), (2, 10), (3, 100)):
@@ -72,8 +74,8 @@ async def test_a_lease_runs_out_with_its_keys():
 
 
 @pytest.mark.slow
-async def test_a_new_leader_gives_every_lease_its_whole_time():
-    """It cannot know how much was left. And who leads again does not go by what it knew before."""
+async def test_new_leader_resets_every_lease_to_its_full_ttl():
+    """It cannot know how much time was left."""
     async with keyspace_cluster("abc") as cluster, virtual_time():
         await granted(cluster["a"], 1, 20)
         await granted(cluster["a"], 2, 20)
@@ -90,8 +92,7 @@ async def test_a_new_leader_gives_every_lease_its_whole_time():
 
 
 @pytest.mark.slow
-async def test_many_leases_run_out_together():
-    """All of them end, and the node goes on to answer meanwhile."""
+async def test_hundreds_of_leases_with_the_same_ttl_all_expire():
     async with keyspace_cluster() as cluster, virtual_time():
         for lease in range(1, 400):
             await LeaseStub(cluster["a"].channel).lease_grant(LeaseGrantRequest(id=lease, ttl=30))
@@ -101,8 +102,7 @@ async def test_many_leases_run_out_together():
 
 
 @pytest.mark.slow
-async def test_a_leader_without_a_majority_ends_nothing():
-    """It prolongs nothing either; when the others are back, leases that have run out meanwhile do end."""
+async def test_leases_do_not_expire_while_the_cluster_has_no_quorum():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         await granted(cluster["a"], 1, 5)
         cluster.wires.cut.update({"default:a", "default:b", "default:c"})
@@ -111,3 +111,35 @@ async def test_a_leader_without_a_majority_ends_nothing():
         cluster.wires.cut.clear()
         await come(lambda: any(node.consensus.is_leader() for node in cluster.nodes.values()))
         await ended(cluster, 1)
+
+
+def test_lease_expires_exactly_once_at_its_latest_deadline():
+    random, clock, model = Random(1), LeaseClock([(0, 3.0)]), {0: 3.0}
+    for now in range(3_000):
+        lease, end = random.randrange(20), now + random.choice([1.0, 5.0, 500.0])
+        if lease not in model:
+            clock.add(lease, end)
+            model[lease] = end
+        elif random.random() < 0.6:
+            clock.renew(lease, end)
+            model[lease] = max(end, model[lease])
+        else:
+            clock.remove(lease)
+            del model[lease]
+        assert (lease in clock) == (lease in model)
+        assert clock.remaining(lease, now) == max(0.0, model.get(lease, now) - now)
+        due = clock.next_end()
+        assert not model or due <= min(model.values())
+        expired = sorted(number for number, end in model.items() if end <= now)
+        assert sorted(clock.take_expired(now, 100)) == expired
+        for number in expired:
+            del model[number]
+        assert len(clock) == len(model)
+    assert len(clock._due) <= 2 * len(clock) + 101, "those that are gone are forgotten"
+
+
+def test_expired_leases_are_returned_in_batches_of_limited_size():
+    clock = LeaseClock((lease, 1.0) for lease in range(5))
+    assert [len(clock.take_expired(2.0, 2)) for _ in range(4)] == [2, 2, 1, 0]
+    assert clock.next_end() is None
+    assert " 0" in repr(clock)

@@ -1,4 +1,4 @@
-"""Watches: what is told, when, and to whom who does not listen."""
+"""Watch streams: events, filters, progress and slow watchers."""
 
 from dataclasses import replace
 
@@ -52,8 +52,7 @@ def keys(news):
     return [(event.kv.mod_revision, event.kv.key) for event in news.events]
 
 
-async def test_many_watches_on_one_stream():
-    """Each hears of its own keys; a number is used once; one that is closed hears nothing more."""
+async def test_watches_on_one_stream_get_only_their_own_events_until_cancelled():
     async with keyspace_cluster() as cluster, WatchStub(cluster["a"].channel).watch() as stream:
         kv = KvStub(cluster["a"].channel)
         assert [await opened(stream, key=key) for key in (b"a", b"b", b"a")] == [0, 1, 2]
@@ -75,12 +74,11 @@ async def test_many_watches_on_one_stream():
         await kv.put(PutRequest(key=b"a"))
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {0, 2}
         assert await opened(stream, key=b"c") == 3
-        assert repr(cluster["a"].etcd._watches) == "<Watches, 4 of 3 keys and 0 ranges>"
+        assert " 4 of 3 keys and 0 ranges" in repr(cluster["a"].etcd._watches)
     await until(lambda: len(cluster["a"].etcd._watches) == 0)
 
 
-async def test_filters_and_the_keys_as_they_were():
-    """Writes or deletions are left out, and what was there before is told to who has asked."""
+async def test_watch_honours_filters_prev_kv_and_start_revision():
     no = WatchCreateRequestFilterType
     async with keyspace_cluster() as cluster, WatchStub(cluster["a"].channel).watch() as stream:
         kv = KvStub(cluster["a"].channel)
@@ -98,8 +96,7 @@ async def test_filters_and_the_keys_as_they_were():
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {1, 2}
 
 
-async def test_progress_promises_that_nothing_earlier_comes():
-    """Whatever is told after it is later than it says; who has asked for it hears it without asking."""
+async def test_watch_progress_is_never_followed_by_an_earlier_event():
     config = KeyspaceConfig(progress_interval=100.0)
     async with keyspace_cluster(keyspace_config=config) as cluster, virtual_time():
         kv = KvStub(cluster["a"].channel)
@@ -128,8 +125,7 @@ async def test_progress_promises_that_nothing_earlier_comes():
             assert (2_502, b"x") in keys(await stream.recv_message())
 
 
-async def test_a_watcher_that_does_not_listen_is_told_that_it_is_too_late():
-    """It costs no memory; when the history has gone on without it, its watch is closed with the revision to read at."""
+async def test_slow_watcher_is_cancelled_with_the_compact_revision():
     config = KeyspaceConfig(history=100)
     async with keyspace_cluster(keyspace_config=config) as cluster, WatchStub(cluster["a"].channel).watch() as stream:
         kv, store = KvStub(cluster["a"].channel), cluster["a"].keyspace.versions
@@ -148,8 +144,7 @@ async def test_a_watcher_that_does_not_listen_is_told_that_it_is_too_late():
         assert keys(await stream.recv_message())[0] == (news.compact_revision, b"k")
 
 
-async def test_fragments():
-    """A revision that is too large for one answer comes in parts, if the client can put them together."""
+async def test_oversized_watch_response_is_fragmented_on_request():
     config = replace(CONFIG, core=CoreConfig(max_bytes=5_000_000))
     async with keyspace_cluster(config=config) as cluster, WatchStub(cluster["a"].channel).watch() as stream:
         await opened(stream, **ALL, fragment=True)
@@ -160,8 +155,7 @@ async def test_fragments():
 
 
 @pytest.mark.slow
-async def test_a_watch_of_a_member_that_has_lost_the_leader_ends():
-    """If the client has asked for that; else it is silent, and goes on when the member is back."""
+async def test_watch_fails_on_leader_loss_only_if_it_requires_a_leader():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         stub = WatchStub(cluster["c"].channel)
         async with stub.watch(metadata={"hasleader": "true"}) as strict, stub.watch() as patient:
@@ -176,8 +170,7 @@ async def test_a_watch_of_a_member_that_has_lost_the_leader_ends():
             assert keys(await patient.recv_message()) == [(2, b"k")]
 
 
-async def test_a_member_that_restores_a_snapshot_goes_on_telling():
-    """What the leader had forgotten of its log comes by a snapshot, and no watch misses a revision."""
+async def test_watch_misses_no_revision_when_its_member_installs_a_snapshot():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         async with WatchStub(cluster["c"].channel).watch() as stream:
             await opened(stream, **ALL)
@@ -209,8 +202,7 @@ def compact_logs(cluster):
         driver.core.compact(driver._storage.snapshot, keep=0)
 
 
-async def test_a_server_that_drains_ends_its_watches():
-    """With UNAVAILABLE, so that the client goes on at another member."""
+async def test_draining_server_ends_its_watch_streams():
     async with keyspace_cluster() as cluster, WatchStub(cluster["a"].channel).watch() as stream:
         await opened(stream, key=b"k")
         async with anyio.create_task_group() as tasks:

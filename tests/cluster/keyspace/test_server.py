@@ -1,18 +1,22 @@
-"""Three nodes: who answers what, what is sent on to the leader, and what a client hears when there is none."""
+"""The etcd API of a cluster: forwarding, limits, membership, streams and error statuses."""
+
+from contextlib import AsyncExitStack
 
 import anyio
 import pytest
 
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
-from orbit_net.errors import DecodeError, RpcError
+from orbit_net.errors import DecodeError, RpcError, StorageError
 from orbit_net.keyspace import Keyspace, KeyspaceConfig, KeyspaceServer, read_backup
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import (
     AlarmRequest,
     AlarmRequestAlarmAction,
     AlarmType,
+    CompactionRequest,
     DeleteRangeRequest,
     LeaseGrantRequest,
+    LeaseKeepAliveRequest,
     MemberAddRequest,
     MemberListRequest,
     MemberPromoteRequest,
@@ -25,8 +29,10 @@ from orbit_net.proto.etcdserverpb import (
     SnapshotRequest,
     StatusRequest,
     TxnRequest,
+    WatchCreateRequest,
+    WatchRequest,
 )
-from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub, LeaseStub, MaintenanceStub
+from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub, LeaseStub, MaintenanceStub, WatchStub
 from orbit_net.raft import RaftConsensus
 from orbit_net.security import ClusterSecurity
 from orbit_net.status import Status
@@ -47,8 +53,7 @@ async def refusal(call):
 
 
 @pytest.mark.slow
-async def test_every_node_reads_and_writes():
-    """A follower sends on what only the leader can do; what one has written, all read at once."""
+async def test_write_through_any_node_is_immediately_readable_on_all_nodes():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         for number, writer in enumerate("abc"):
             put = await KvStub(cluster[writer].channel).put(PutRequest(key=b"k", value=b"%d" % number))
@@ -61,8 +66,7 @@ async def test_every_node_reads_and_writes():
 
 
 @pytest.mark.slow
-async def test_a_serializable_read_asks_nobody():
-    """A node that is cut off answers it with what it has, and refuses all else in etcd's words."""
+async def test_partitioned_node_serves_only_serializable_reads():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         old, kv = cluster["c"], KvStub(cluster["a"].channel)
         await kv.put(PutRequest(key=b"k", value=b"old"))
@@ -85,8 +89,7 @@ async def test_a_serializable_read_asks_nobody():
         assert (status.leader, status.errors) == (0, ["etcdserver: no leader"])
 
 
-async def test_what_was_sent_on_is_not_sent_on_again():
-    """A call comes to the leader by one step, or fails: it never goes round."""
+async def test_forwarded_request_is_not_forwarded_a_second_time():
     async with keyspace_cluster("abc") as cluster:
         stub = KvStub(cluster["b"].channel, metadata={SENT_ON: "default:c"})
         assert await refusal(stub.put(PutRequest(key=b"k"))) == (Status.UNAVAILABLE, "etcdserver: leader changed")
@@ -94,8 +97,7 @@ async def test_what_was_sent_on_is_not_sent_on_again():
 
 
 @pytest.mark.slow
-async def test_an_outcome_that_is_not_known_is_unavailable():
-    """A leader without a majority cannot tell what becomes of a write; nor can who has lost the leader's answer."""
+async def test_write_to_a_leader_without_quorum_returns_unavailable():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         cluster.wires.cut.update({"default:b", "default:c"})
         told = await refusal(KvStub(cluster["a"].channel).put(PutRequest(key=b"k")))
@@ -104,8 +106,7 @@ async def test_an_outcome_that_is_not_known_is_unavailable():
 
 
 @pytest.mark.slow
-async def test_requests_wait_for_the_next_leader():
-    """While there is none, nothing is lost and nothing is done twice: each write is one revision."""
+async def test_writes_during_an_election_wait_and_apply_exactly_once():
     async with keyspace_cluster("abc") as cluster, virtual_time():
         writes = 0
 
@@ -125,8 +126,7 @@ async def test_requests_wait_for_the_next_leader():
         await until(lambda: {cluster[name].keyspace.revision for name in "bc"} == {5})
 
 
-async def test_limits():
-    """What is too large, too much or too full is refused before it is in the log; deleting goes on."""
+async def test_keyspace_rejects_oversized_or_over_quota_writes_but_allows_deletes():
     config = KeyspaceConfig(max_size=3_000)
     async with keyspace_cluster("ab", keyspace_config=config) as cluster:
         for name in "ab":
@@ -149,8 +149,7 @@ async def test_limits():
         assert (await kv.txn(TxnRequest(success=[RequestOp(request_delete_range=gone)]))).succeeded
 
 
-async def test_who_may_call():
-    """The node's ``authorize`` is asked about each call, once: what a member has sent on was asked about there."""
+async def test_forwarded_keyspace_call_is_authorized_only_once():
     asked = []
 
     def authorize(call):
@@ -167,8 +166,7 @@ async def test_who_may_call():
     assert {getattr(service, "exposed", None) for service in cluster["a"].etcd.services} == {None}
 
 
-async def test_a_member_that_is_not_started():
-    """It says so, by UNAVAILABLE: clients go on to another one."""
+async def test_unstarted_keyspace_member_returns_unavailable():
     consensus = RaftConsensus(NodeId("a"), [NodeId("a")])
     async with consensus, KeyspaceServer(consensus, Keyspace(), addresses={}) as etcd:
         assert [service.exposed for service in etcd.services if hasattr(service, "exposed")] != [None]
@@ -178,8 +176,7 @@ async def test_a_member_that_is_not_started():
                 assert told == (Status.UNAVAILABLE, "etcdserver: the member is not started yet")
 
 
-async def test_an_answer_is_not_endless(monkeypatch):
-    """What would take the node's time from everybody else is refused, with what to do; a number is not."""
+async def test_range_over_too_many_keys_is_rejected_unless_limited_or_count_only(monkeypatch):
     monkeypatch.setattr("orbit_net._cluster.keyspace.services.key_value._MAX_KEYS", 3)
     every = {"key": b"\0", "range_end": b"\0"}
     async with keyspace_cluster() as cluster:
@@ -193,8 +190,7 @@ async def test_an_answer_is_not_endless(monkeypatch):
         assert len((await kv.range(RangeRequest(**every, limit=3))).kvs) == 3
 
 
-async def test_members_change():
-    """A node that runs is added as it says who it is, votes, moves, and is taken out; unknown ones are refused."""
+async def test_member_api_adds_promotes_updates_and_removes_a_node():
     async with keyspace_cluster("abc") as cluster:
         await cluster.start("d")
         stub = ClusterStub(cluster["b"].channel)
@@ -222,8 +218,7 @@ async def test_members_change():
         assert "e:1 does not respond" in away[1]
 
 
-async def test_the_leader_hands_over():
-    """Whichever node is asked; the leader itself has nothing to do, and a stranger cannot lead."""
+async def test_move_leader_works_through_any_node_and_rejects_unknown_targets():
     async with keyspace_cluster("abc") as cluster:
         members = {
             member.name: member.id
@@ -238,8 +233,7 @@ async def test_the_leader_hands_over():
         assert told == (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 
 
-async def test_leases_that_are_too_long():
-    """A lease has a number of its own if it is given none, at least two seconds, and an end."""
+async def test_lease_grant_raises_a_short_ttl_and_rejects_an_excessive_one():
     async with keyspace_cluster("ab") as cluster:
         stub = LeaseStub(cluster["b"].channel)
         grants = [await stub.lease_grant(LeaseGrantRequest(ttl=ttl)) for ttl in (1, 5)]
@@ -249,8 +243,7 @@ async def test_leases_that_are_too_long():
         assert told == (Status.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 
 
-async def test_a_backup_can_be_read(tmp_path):
-    """What a member saves has a checksum, and all that it held."""
+async def test_keyspace_backup_round_trips_and_detects_corruption(tmp_path):
     async with keyspace_cluster() as cluster:
         kv = KvStub(cluster["a"].channel)
         for number in range(50):
@@ -264,3 +257,120 @@ async def test_a_backup_can_be_read(tmp_path):
         path.write_bytes(broken)
         with pytest.raises(DecodeError, match="checksum"):
             read_backup(path)
+
+
+PUT = PutRequest(key=b"k", value=b"v")
+LOCAL = RangeRequest(key=b"k", serializable=True)
+
+
+async def watching(stream, **options):
+    await stream.send_message(WatchRequest(create_request=WatchCreateRequest(**options)))
+    assert (await stream.recv_message()).created
+
+
+# --- followers -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("verb", ["put", "range", "compact"])
+async def test_follower_responds_only_after_it_has_applied_the_revision(verb):
+    async with keyspace_cluster("abc") as cluster, virtual_time(), anyio.create_task_group() as tasks:
+        follower, responses = cluster["b"], []
+        await KvStub(follower.channel).put(PUT)
+        cluster.wires.cut.add("default:b")
+        if verb == "range":
+            await KvStub(cluster["a"].channel).put(PUT)
+        request = {"put": PUT, "range": RangeRequest(key=b"k"), "compact": CompactionRequest(revision=2)}[verb]
+
+        async def call():
+            response = await getattr(KvStub(follower.channel), verb)(request)
+            responses.append((response.header.revision, follower.keyspace.revision))
+
+        tasks.start_soon(call)
+        await anyio.sleep(1.0)
+        assert responses == []
+        cluster.wires.cut.clear()
+        await anyio.sleep(1.0)
+        assert responses == [(2, 2) if verb == "compact" else (3, 3)]
+
+
+async def test_write_through_a_follower_does_not_wait_for_a_tick():
+    async with keyspace_cluster("abc") as cluster, virtual_time():
+        kv, start = KvStub(cluster["b"].channel), anyio.current_time()
+        for version in range(1, 11):
+            await kv.put(PUT)
+            assert (await kv.range(LOCAL)).kvs[0].version == version
+        assert anyio.current_time() - start < 0.5  # a tick is 0.1 s
+
+
+async def test_follower_that_stays_behind_times_out_but_renews_leases():
+    async with keyspace_cluster("abc") as cluster, virtual_time():
+        lease, kv = LeaseStub(cluster["b"].channel), KvStub(cluster["b"].channel)
+        await lease.lease_grant(LeaseGrantRequest(id=1, ttl=100))
+        cluster.wires.cut.add("default:b")
+        await KvStub(cluster["a"].channel).put(PUT)
+        [renewed] = [response async for response in lease.lease_keep_alive([LeaseKeepAliveRequest(id=1)])]
+        assert (renewed.ttl, renewed.header.revision) == (100, 1)
+        assert await refusal(kv.put(PUT)) == (Status.UNAVAILABLE, "etcdserver: request timed out")
+
+
+# --- long-lived streams --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("count", [105, pytest.param(1_000, marks=pytest.mark.slow)])
+async def test_watches_do_not_use_up_the_streams_of_a_connection(count):
+    async with keyspace_cluster() as cluster:
+        channel = cluster["a"].channel
+        async with AsyncExitStack() as stack:
+            for _ in range(count):
+                stream = await stack.enter_async_context(WatchStub(channel).watch())
+                await watching(stream, key=b"k")
+            connections = {
+                watch.wake.__self__._stream._stream.connection for watch in cluster["a"].etcd._watches._keys[b"k"]
+            }
+            await KvStub(channel).put(PUT)
+            assert (await stream.recv_message()).events[0].kv.value == b"v"
+        [connection] = connections
+        await until(lambda: connection.wire.state.exempt_streams == 0)
+        assert connection.wire.state.stream_limit < 300
+
+
+async def test_only_idle_watches_get_progress_notifications():
+    config = KeyspaceConfig(progress_interval=2.0)
+    async with keyspace_cluster(keyspace_config=config) as cluster, virtual_time():
+        channel, progress = cluster["a"].channel, []
+        async with WatchStub(channel).watch() as stream, anyio.create_task_group() as tasks:
+            await watching(stream, key=b"quiet", progress_notify=True, watch_id=1)
+            await watching(stream, key=b"k", progress_notify=True, watch_id=2)
+
+            async def listen():
+                while response := await stream.recv_message():
+                    if not response.events:
+                        progress.append((response.watch_id, response.header.revision))
+
+            tasks.start_soon(listen)
+            for _ in range(8):
+                await KvStub(channel).put(PUT)
+                await anyio.sleep(0.9)
+            tasks.cancel_scope.cancel()
+        assert progress == [(1, 4), (1, 6), (1, 8)]
+
+
+# --- failures ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("asked", ["a", "b"], ids=["leader", "follower"])
+@pytest.mark.parametrize("error", [StorageError("no space left on device"), ZeroDivisionError()], ids=["disk", "bug"])
+async def test_leader_storage_failure_is_reported_as_unavailable(asked, error, monkeypatch):
+    def fail(*arguments):
+        raise error
+
+    stopped = Status.UNAVAILABLE, "etcdserver: server stopped"
+    async with keyspace_cluster("abc") as cluster, virtual_time():
+        leader = cluster["a"]
+        async with WatchStub(leader.channel).watch() as stream:
+            await watching(stream, key=b"other")
+            monkeypatch.setattr(leader.consensus.storage, "persist", fail)
+            assert await refusal(KvStub(cluster[asked].channel).put(PUT)) == stopped
+            assert await refusal(stream.recv_message()) == stopped
+        assert await refusal(KvStub(leader.channel).range(LOCAL)) == stopped
+        assert await refusal(MaintenanceStub(leader.channel).status(StatusRequest())) == stopped

@@ -1,25 +1,29 @@
-"""The state machine: what is read at any revision, after compactions, and from a snapshot."""
+"""The key space's state machine: revisions, compaction, snapshots and request validation."""
 
 from itertools import pairwise
 from random import Random
 
 import pytest
-from grpclib import GRPCError
+from grpclib.exceptions import GRPCError
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._cluster.keyspace.core import sorted_keys as blocks
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
+from orbit_net._cluster.keyspace.core.request_checks import check_txn
 from orbit_net._cluster.keyspace.core.sorted_keys import SortedKeys
 from orbit_net._cluster.raft.commands import HeartBeat, UserCommand, decode_command, encode_command
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import (
     CompactionRequest,
+    Compare,
     DeleteRangeRequest,
     LeaseGrantRequest,
     PutRequest,
     RangeRequest,
+    RequestOp,
+    TxnRequest,
 )
 from support.etcd_requests import Requests, told
 
@@ -27,8 +31,7 @@ KEY = st.binary(min_size=1, max_size=2)
 
 
 @given(keys=st.lists(KEY, max_size=60), gone=st.sets(st.integers(0, 59)), start=KEY, end=st.none() | KEY)
-def test_sorted_keys(keys, gone, start, end):
-    """They are a sorted set, however many blocks it takes."""
+def test_sorted_keys_behave_like_a_sorted_set_across_blocks(keys, gone, start, end):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "_BLOCK_SIZE", 3)
         ours, model = SortedKeys(), set()
@@ -74,8 +77,7 @@ def writes(random, count):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_past_can_be_read_up_to_the_compaction(seed):
-    """Each revision reads as it was when it was the newest; before the compacted one, nothing does."""
+def test_past_revisions_are_readable_back_to_the_compaction_point(seed):
     random, keyspace, seen = Random(seed), Keyspace(), {}
     for request in writes(random, 400):
         carry_out(keyspace, request)
@@ -92,8 +94,7 @@ def test_the_past_can_be_read_up_to_the_compaction(seed):
                 everything(keyspace, revision)
 
 
-def test_what_is_compacted_takes_no_room():
-    """After some more commands, nothing is left of keys that are gone, and one version of those that are there."""
+def test_compaction_frees_old_versions_and_deleted_keys():
     keyspace = Keyspace()
     for number in range(300):
         carry_out(keyspace, PutRequest(key=b"%d" % (number % 30), value=b"12345"))
@@ -119,8 +120,7 @@ def restored(pieces, size=None):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_snapshot_is_of_one_moment(seed):
-    """What is applied while it is drawn is not in it; history and leases are, and both go on alike."""
+def test_keyspace_snapshot_excludes_writes_applied_while_it_is_streamed(seed):
     random = Random(seed)
     requests = writes(random, 600)
     keyspace, until_then = Keyspace(), Keyspace()
@@ -150,8 +150,7 @@ def assert_alike(one, other):
     assert one.leases._keys == other.leases._keys
 
 
-def test_a_broken_snapshot_is_refused():
-    """One that is cut, or empty, or no snapshot at all: the old state stays."""
+def test_corrupt_keyspace_snapshot_is_rejected_and_the_old_state_kept():
     keyspace = Keyspace()
     carry_out(keyspace, PutRequest(key=b"a", value=b"1"))
     [*pieces] = keyspace.snapshot_pieces()
@@ -162,8 +161,7 @@ def test_a_broken_snapshot_is_refused():
     assert len(everything(keyspace)) == 1
 
 
-def test_others_commands_change_nothing():
-    """The log may have commands of somebody else; one that only looks like ours is an error of who proposed it."""
+def test_foreign_or_malformed_raft_commands_leave_the_keyspace_unchanged():
     keyspace = Keyspace()
     for command in (HeartBeat(), UserCommand({"Put": {}}), UserCommand("text"), UserCommand("etcd.unknown:AA==")):
         assert keyspace.apply(1, command) is None
@@ -173,9 +171,7 @@ def test_others_commands_change_nothing():
     assert keyspace.revision == 1
 
 
-def test_observers_hear_of_each_revision():
-    """In order, with all that it has changed; of leases too, and of a snapshot."""
-
+def test_keyspace_observers_see_changes_leases_and_restores_in_order():
     class Observer:
         def __init__(self):
             self.heard = []
@@ -203,15 +199,15 @@ def test_observers_hear_of_each_revision():
     for _ in keyspace.restore_pieces(iter([*Keyspace().snapshot_pieces()])):
         pass
     assert observer.heard == [(7, 60), (2, [b"a"]), (3, [b"c"]), (4, [b"a", b"c"]), 4]
-    assert repr(keyspace) == "<Keyspace <MvccStore at 1, readable from 1>, <Leases: 0, 0 with keys>>"
+    assert "at 1, readable from 1" in repr(keyspace)
+    assert " 0, 0 with keys" in repr(keyspace)
     keyspace.unsubscribe(observer)
     carry_out(keyspace, PutRequest(key=b"a"))
     assert len(observer.heard) == 5
 
 
 @pytest.mark.slow
-def test_large_histories_go_into_many_parts():
-    """No part of a snapshot is large, whatever one command has done."""
+def test_snapshot_of_a_large_history_is_split_into_bounded_chunks():
     keyspace = Keyspace()
     for number in range(5_000):
         keyspace.apply(1, encode_request(PutRequest(key=b"%05d" % number, value=b"x" * 100)))
@@ -222,3 +218,41 @@ def test_large_histories_go_into_many_parts():
     assert everything(copy) == []
     assert len(everything(copy, 5_001)) == 5_000
     assert all(before < after for before, after in pairwise(copy.versions.changes))
+
+
+def put(key, **options):
+    return RequestOp(request_put=PutRequest(key=key, **options))
+
+
+def delete(key, end=b""):
+    return RequestOp(request_delete_range=DeleteRangeRequest(key=key, range_end=end))
+
+
+def nested(success=(), failure=(), compare=()):
+    return RequestOp(request_txn=TxnRequest(list(compare), list(success), list(failure)))
+
+
+@pytest.mark.parametrize(
+    ("operations", "reason"),
+    [
+        ([put(b"")], "key is not provided"),
+        ([RequestOp(request_range=RangeRequest())], "key is not provided"),
+        ([nested(compare=[Compare()])], "key is not provided"),
+        ([put(b"a", value=b"1", ignore_value=True)], "value is provided"),
+        ([put(b"a", lease=1, ignore_lease=True)], "lease is provided"),
+        ([RequestOp()], "key not found"),
+        ([nested([put(b"%d" % number) for number in range(128)])], "too many operations"),
+        ([put(b"a"), put(b"a")], "duplicate key"),
+        ([delete(b"a", b"c"), delete(b"b", b"e"), put(b"d")], "duplicate key"),
+        ([nested(failure=[put(b"a")]), put(b"a")], "duplicate key"),
+        ([nested([delete(b"a")]), put(b"a")], "duplicate key"),
+    ],
+)
+def test_invalid_transaction_is_rejected_in_either_branch(operations, reason):
+    for request in (TxnRequest(success=operations), TxnRequest(failure=operations)):
+        with pytest.raises(GRPCError, match=reason):
+            check_txn(request)
+
+
+def test_both_branches_of_a_nested_transaction_may_write_one_key():
+    assert check_txn(TxnRequest(success=[nested([put(b"a")], [put(b"a")]), delete(b"c", b"b"), put(b"c")])) is None

@@ -1,4 +1,4 @@
-"""Clients of all nodes, while nodes are cut off and leaders change: what they see is what one store would show them."""
+"""Linearizability of the key space under partitions and leader changes."""
 
 from itertools import count
 from random import Random
@@ -129,8 +129,7 @@ async def history_of(seed, troubles=8):
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_all_see_one_history(seed):
-    """Every read and every swap has a place in one order of all writes; every watch tells that order, without a gap."""
+async def test_keyspace_is_linearizable_and_watches_agree_under_partitions(seed):
     history, told = await history_of(seed)
     for key, operations in history.items():
         assert is_linearizable(operations), f"{key}: {operations}"  # whole: trio's order of tasks does not come again
@@ -138,9 +137,7 @@ async def test_all_see_one_history(seed):
     assert [revision for revision, _, _ in told["a"]] == list(range(2, told["a"][-1][0] + 1))
 
 
-async def test_a_planted_bug_is_found(monkeypatch):
-    """Members that answer every read by themselves show what is old, and the history tells it."""
-
+async def test_linearizability_check_detects_injected_stale_reads(monkeypatch):
     async def read_here(self, read, there):
         return self._members.sign(read())
 
