@@ -110,8 +110,7 @@ CASES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_conversion_is_inverse(name):
-    """Any value comes back from its message, and from the bytes of its message, and can be hashed."""
+def test_every_model_value_round_trips_through_protobuf(name):
     converter = getattr(model, f"{name}Converter")
     codec = Codec()
 
@@ -127,8 +126,7 @@ def test_conversion_is_inverse(name):
 
 
 @pytest.mark.parametrize("name", ["NodeStatus", "InvocationReason"])
-def test_enums_are_inverse_and_refuse_unknown_numbers(name):
-    """Each value has the wire's number; a number of a later version is refused by name."""
+def test_enums_round_trip_and_reject_unknown_numbers(name):
     converter, proto = getattr(model, f"{name}Converter"), getattr(orbit.shared, f"{name}Proto")
     for value in getattr(model, name):
         assert converter.from_proto(converter.to_proto(value)) is value
@@ -138,8 +136,7 @@ def test_enums_are_inverse_and_refuse_unknown_numbers(name):
 
 
 @given(st.datetimes(timezones=st.sampled_from([UTC, timezone(timedelta(hours=-3))])))
-def test_a_moment_comes_back_whatever_its_zone(moment):
-    """Every aware datetime is kept to the microsecond."""
+def test_aware_datetime_round_trips_in_any_time_zone(moment):
     try:
         moment.astimezone(UTC)
     except OverflowError:
@@ -147,16 +144,14 @@ def test_a_moment_comes_back_whatever_its_zone(moment):
     assert TimestampConverter.from_proto(TimestampConverter.to_proto(moment)) == moment
 
 
-def test_nanoseconds_are_cut_to_what_a_datetime_holds():
-    """999,999,999 ns are 999,999 µs, not the next second, and before 1970 as well."""
+def test_timestamp_nanoseconds_are_truncated_to_microseconds():
     assert TimestampConverter.from_proto(Timestamp(seconds=1, nanos=999_999_999)).microsecond == 999_999
     assert TimestampConverter.from_proto(Timestamp(seconds=-1, nanos=1)) == datetime(
         1969, 12, 31, 23, 59, 59, tzinfo=UTC
     )
 
 
-def test_a_naive_datetime_is_refused():
-    """Without a zone it is no moment."""
+def test_naive_datetime_fails_to_encode():
     with pytest.raises(EncodeError, match="time zone"):
         TimestampConverter.to_proto(datetime(2026, 1, 1))
 
@@ -169,8 +164,7 @@ def test_a_naive_datetime_is_refused():
         (Timestamp(seconds=1 << 62), "Timestamp.seconds"),
     ],
 )
-def test_a_time_out_of_range_is_an_error(message, field):
-    """No moment is invented for a broken Timestamp."""
+def test_out_of_range_timestamp_fails_to_decode(message, field):
     with pytest.raises(DecodeError, match=f"^{field}: "):
         TimestampConverter.from_proto(message)
 
@@ -253,8 +247,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
         ),
     ],
 )
-def test_the_error_names_the_field(name, message, path):
-    """What is missing or invalid is told with its path from the outermost message."""
+def test_decode_error_names_the_path_of_the_invalid_field(name, message, path):
     with pytest.raises(DecodeError) as caught:
         getattr(model, f"{name}Converter").from_proto(message)
     assert str(caught.value).startswith(f"{path}: ")
@@ -275,7 +268,6 @@ def test_the_error_names_the_field(name, message, path):
     ],
     ids=["node", "type", "key", "route"],
 )
-def test_what_others_may_name(message, text):
-    """Names have an end, for they are remembered; and so have routes."""
+def test_overlong_names_keys_and_routes_fail_to_decode(message, text):
     with pytest.raises(DecodeError, match=text):
         getattr(model, f"{type(message).__name__.removesuffix('Proto')}Converter").from_proto(message)

@@ -1,11 +1,14 @@
-"""The domain's values: what they refuse, and what a lease says of itself."""
+"""Validation and behaviour of the model's value types."""
 
 import copy
 import pickle
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
@@ -57,14 +60,12 @@ REFERENCE = AddressableReference("Account", StringKey("1"))
         lambda: AddressableLease(REFERENCE, NODE, NOW, NOW + timedelta(seconds=1)),
     ],
 )
-def test_a_bad_value_is_refused(make):
-    """Ranges and emptiness are checked when the value is made."""
+def test_model_constructors_reject_empty_or_out_of_range_values(make):
     with pytest.raises(ConfigurationError):
         make()
 
 
-def test_a_lease_knows_its_times():
-    """It should be renewed from renew_at on and is void from expires_at on."""
+def test_lease_is_due_at_renew_at_and_expired_at_expires_at():
     for lease in (
         NodeLease(NODE, NOW + timedelta(seconds=10), NOW, "secret"),
         AddressableLease(REFERENCE, NODE, NOW + timedelta(seconds=10), NOW),
@@ -76,28 +77,24 @@ def test_a_lease_knows_its_times():
         assert "secret" not in repr(lease)
 
 
-def test_keys_of_plain_values():
-    """Text, numbers and None have their kinds; kinds differ even where their text is the same."""
+def test_key_of_maps_str_int_and_none_to_distinct_key_types():
     assert (key_of("a"), key_of(5), key_of(None)) == (StringKey("a"), Int64Key(5), NoKey())
     assert key_of(Int32Key(5)) == Int32Key(5) != Int64Key(5)
     assert str(Int64Key(42)) == str(StringKey("42")) == "42"
 
 
-def test_a_key_of_a_transaction_is_text_but_for_no_key():
-    """The kind is lost on that wire: a number becomes a StringKey with the same text."""
+def test_key_from_text_gives_a_string_key_except_for_no_key():
     assert key_from_text("no-key") == NoKey() == key_from_text(str(NoKey()))
     assert key_from_text(str(Int64Key(42))) == StringKey("42")
 
 
-def test_a_node_has_a_target():
-    """A channel takes it as it is, IPv6 included."""
+def test_node_info_target_joins_host_and_port_and_brackets_ipv6():
     assert NodeInfo(NODE, "node1", 50_051).target == "node1:50051"
     assert NodeInfo(NODE, "::1", 1).target == "[::1]:1"
     assert NodeInfo(NODE, "http://node1", 1).target == "http://node1:1"
 
 
-def test_capabilities_are_a_value():
-    """Types are kept once each, tags cannot be changed from outside, equal ones hash alike."""
+def test_node_capabilities_deduplicate_types_and_copy_tags():
     tags = {"zone": "a"}
     first, second = NodeCapabilities(("A", "B", "A"), tags=tags), NodeCapabilities(("A", "B"), tags={"zone": "a"})
     tags["zone"] = "b"
@@ -106,9 +103,51 @@ def test_capabilities_are_a_value():
 
 
 @pytest.mark.parametrize("name", [REFERENCE, NODE, TransactionId.generate(NODE)], ids=lambda name: type(name).__name__)
-def test_a_hash_that_is_remembered_does_not_travel(name):
-    """Python gives texts another hash in each process, so a copy computes its own, and is found all the same."""
+def test_cached_hash_is_not_copied_or_pickled(name):
+    """String hashes differ between processes."""
     found = {name: "found"}
     for twin in (copy.copy(name), copy.deepcopy(name), pickle.loads(pickle.dumps(name)), replace(name)):
         assert not hasattr(twin, "_hash")
         assert found[twin] == "found"
+
+
+@pytest.mark.parametrize("text", ["space:n1", "(space:n1)", "((space:n1))", "(space:n1", "(space:(n1))"])
+def test_node_id_parses_with_or_without_orbit_rs_parentheses(text):
+    assert NodeId.parse(text) == NodeId("n1", "space")
+    assert str(NodeId.parse(text)) == "space:n1"
+
+
+@pytest.mark.parametrize("text", ["n1", "(n1)"])
+def test_node_id_without_a_colon_gets_the_default_namespace(text):
+    assert NodeId.parse(text) == NodeId("n1", "default")
+
+
+def test_node_id_is_split_at_the_first_colon():
+    assert NodeId.parse("space:a:b") == NodeId("a:b", "space")
+
+
+@pytest.mark.parametrize("text", ["", "()", "space:", "(space:)", "a(b"])
+def test_node_id_with_an_empty_key_or_inner_parenthesis_is_rejected(text):
+    with pytest.raises(ConfigurationError, match=r"key|parenthes"):
+        NodeId.parse(text)
+
+
+def test_node_namespace_with_a_colon_is_rejected():
+    """Its text would be read as another id."""
+    with pytest.raises(ConfigurationError, match="colon"):
+        NodeId("a", "b:c")
+
+
+def test_generated_node_ids_are_unique_but_reproducible_from_a_seed():
+    assert NodeId.generate() != NodeId.generate()
+    assert NodeId.generate("space", random=Random(1)) == NodeId.generate("space", random=Random(1))
+
+
+PLAIN = st.text(st.characters(exclude_characters="():"))
+
+
+@given(PLAIN.filter(bool), PLAIN)
+def test_any_node_id_round_trips_through_its_string_form(key, namespace):
+    node_id = NodeId(key, namespace)
+    assert NodeId.parse(str(node_id)) == node_id
+    assert NodeId.parse(f"({node_id})") == node_id
