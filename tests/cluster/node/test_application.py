@@ -1,4 +1,4 @@
-"""What ``orbit-net serve`` takes for something to serve."""
+"""Loading the application that ``orbit-net serve`` runs."""
 
 import sys
 from contextlib import asynccontextmanager
@@ -82,8 +82,7 @@ def config():
 
 
 @pytest.mark.parametrize("name", ["service", "services", "made", "server", "Shelf.service"])
-def test_a_server(name):
-    """A service, its class, a list, a function, or a whole server."""
+def test_server_is_built_from_a_service_class_list_factory_or_server(name):
     server = new_server(f"shop:{name}")
     assert isinstance(server, Server)
     assert "/test.Echo/Unary" in server._handlers
@@ -94,15 +93,13 @@ def test_a_server(name):
     ("name", "types", "serves"),
     [("service", (), True), ("mixed", ("Counter",), True), ("of_config", ("Counter",), False), ("made", (), True)],
 )
-def test_a_node(name, types, serves, config):
-    """On a node there may be actors, too, and functions are given its configuration if they want it."""
+def test_node_is_built_from_services_actor_classes_or_a_factory(name, types, serves, config):
     node = new_node(config, find_application(f"shop:{name}"))
     assert node.actors.actors.addressable_types == types
     assert ("/test.Echo/Unary" in node.server._handlers) == serves
 
 
-def test_a_node_that_is_made_already(config):
-    """It is served as it is."""
+def test_application_that_is_already_a_node_is_served_unchanged(config):
     node = OrbitNode(config, [Echo()])
     assert new_node(config, node) is node
     assert new_node(config, lambda _: node) is node
@@ -124,32 +121,28 @@ def test_a_node_that_is_made_already(config):
         ("shop:late", "the factory late is an async function"),
     ],
 )
-def test_what_cannot_be_served(place, text):
-    """Each mistake is told in one line."""
+def test_invalid_application_reference_is_rejected_with_its_cause(place, text):
     with pytest.raises(ConfigurationError) as caught:
         new_server(place)
     assert str(caught.value).startswith(text)
 
 
-def test_more_parameters_than_there_are(config):
-    """A function gets the configuration, and nothing else."""
+def test_application_factory_with_extra_parameters_is_rejected(config):
     with pytest.raises(ConfigurationError, match="of_two cannot be called: it needs more arguments"):
         new_node(config, find_application("shop:of_two"))
 
 
-def test_a_module_that_fails_itself():
-    """What it needs is told as Python tells it."""
+def test_import_error_inside_the_application_module_propagates():
     with pytest.raises(ModuleNotFoundError, match="no_such_module"):
         find_application("broken:x")
 
 
-def test_counter_is_an_actor(config):
-    """A class without a mapping of methods is one."""
+def test_plain_class_given_as_application_is_registered_as_an_actor(config):
     assert new_node(config, Counter).actors.actors.addressable_types == ("Counter",)
 
 
 @pytest.mark.anyio
-async def test_lifespan_surrounds_a_plain_server():
+async def test_lifespan_opens_before_and_closes_after_a_plain_server():
     async with new_server("shop:lifespan") as server:
         assert "/test.Echo/Unary" in server._handlers
         assert find_application("shop:events") == ["opened"]

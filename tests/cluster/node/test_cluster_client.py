@@ -41,7 +41,7 @@ async def cluster_of(names, security=None):
         yield nodes
 
 
-async def test_one_reachable_node_reaches_all_actors():
+async def test_client_reaches_all_actors_through_one_reachable_node():
     async with cluster_of("ab") as (a, b), connect(f"127.0.0.1:{free_ports(1)[0]}, {a.address}") as cluster:
         assert [await cluster.actor(Tally, key).add(key) for key in range(8)] == list(range(8))
         assert await cluster.ref("Tally", 3).invoke("add", amount=1) == 4
@@ -93,7 +93,7 @@ def test_invalid_targets_are_rejected(targets):
             function(targets)
 
 
-async def test_blocking_client():
+async def test_blocking_cluster_client_invokes_actors_until_it_is_closed():
     def use(target):
         with sync.connect(target) as cluster:
             tally = cluster.actor(Tally, "ann")

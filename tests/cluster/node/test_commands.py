@@ -84,8 +84,7 @@ def operated():
         yield Operated(node.address, [identity.id for identity in identities], partial(portal.call, promise))
 
 
-def test_tx(operated, capsys):
-    """What waits for a decision is listed, shown and ended."""
+def test_tx_command_lists_shows_and_resolves_in_doubt_transactions(operated, capsys):
     address, [first, second], _ = operated
     assert main(["tx", "list", "--plaintext", address, "--in-doubt"]) == 0
     heading, one, other = capsys.readouterr().out.splitlines()
@@ -116,8 +115,7 @@ def test_tx_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypa
         assert capsys.readouterr().out.endswith(f" is aborted for Purse/bob-{prefix[0]}\n")
 
 
-def test_an_actor_with_a_name_that_acts(operated, capsys):
-    """Whoever names an actor gives no orders to the terminal of an operator."""
+def test_tx_command_escapes_control_characters_in_actor_names(operated, capsys):
     identity = TransactionId("5f2a0000-0000-4000-8000-000000000000", NodeId("lost"), 5)
     actor, name = purse("eve\x1b[2J\x9b"), r"Purse/eve\x1b[2J\x9b"
     operated.prepare(actor, identity)
@@ -136,8 +134,7 @@ def test_an_actor_with_a_name_that_acts(operated, capsys):
         (["show", "9"], 1, "has no unfinished transaction 9"),
     ],
 )
-def test_a_mistake_with_tx(arguments, status, text, operated, capsys):
-    """One line says what is wrong."""
+def test_tx_command_reports_a_missing_decision_flag_or_unknown_transaction(arguments, status, text, operated, capsys):
     command, identity = arguments
     assert main(["tx", command, "--plaintext", operated[0], identity]) == status
     assert text in capsys.readouterr().err
@@ -146,8 +143,7 @@ def test_a_mistake_with_tx(arguments, status, text, operated, capsys):
 # --- invoke ------------------------------------------------------------------------------------------
 
 
-def test_invoke(operated, capsys):
-    """The value is printed; arguments go by name or by position."""
+def test_invoke_command_prints_the_result_for_named_or_positional_arguments(operated, capsys):
     call = ["invoke", "--plaintext", operated[0], "Counter/x", "add"]
     assert main([*call, '{"number": 2}']) == 0
     assert main([*call, "[3]", "--json"]) == 0
@@ -165,7 +161,7 @@ def test_invoke_reads_a_file_or_standard_input(operated, capsys, tmp_path, monke
 
 
 @pytest.mark.parametrize("arguments", ["{" + "x" * 40_000, f'"{"x" * 40_000}"', f'["{"x" * 40_000}"]'], ids=len)
-def test_invoke_shortens_bad_arguments(arguments, operated, capsys):
+def test_invoke_command_truncates_invalid_arguments_in_its_error(arguments, operated, capsys):
     assert main(["invoke", "--plaintext", operated.address, "Counter/x", "add", arguments]) != 0
     assert 0 < len(capsys.readouterr().err) < 500
 
@@ -178,7 +174,7 @@ def test_invoke_indents_the_lines_of_an_actors_error(operated, capsys):
 
 
 @pytest.mark.slow
-def test_invoke_names_what_it_waits_for(operated, capsys, monkeypatch):
+def test_invoke_command_names_the_pending_method_while_waiting_and_on_timeout(operated, capsys, monkeypatch):
     monkeypatch.setattr("orbit_net._tools.cli.invoke._NOTICE_AFTER", 0)
     assert main(["invoke", "--plaintext", operated.address, "Parrot/stuck", "hang", "--max-time=1"]) == 68
     errors = capsys.readouterr().err
@@ -197,8 +193,7 @@ def test_invoke_and_status_print_in_any_encoding(encoding, operated, monkeypatch
     assert operated.address.encode() in output.buffer.getvalue()
 
 
-def test_a_value_that_acts(operated, capsys):
-    """Letters are shown as they are, and what a terminal would obey by the escapes of JSON."""
+def test_invoke_command_escapes_control_characters_but_not_letters(operated, capsys):
     for text in ("Grüße", "\x9b2J"):
         assert main(["invoke", "--plaintext", operated[0], "Parrot/x", "say", json.dumps([text])]) == 0
     assert capsys.readouterr().out == '"Grüße"\n"\\u009b2J"\n'
@@ -213,8 +208,7 @@ def test_a_value_that_acts(operated, capsys):
         ("Nobody/x", "[]", 1, "Nobody"),
     ],
 )
-def test_a_mistake_with_invoke(actor, arguments, status, text, operated, capsys):
-    """One line says what is wrong, in the words of the node where that knows it."""
+def test_invoke_command_reports_bad_input_in_one_line(actor, arguments, status, text, operated, capsys):
     assert main(["invoke", "--plaintext", operated[0], actor, "add", arguments]) == status
     errors = capsys.readouterr().err
     assert text in errors
@@ -235,8 +229,7 @@ tcp_keepalive = "1m"
 """
 
 
-def test_config_show(tmp_path, capsys, monkeypatch):
-    """What is printed is a configuration again, with a place on each line and without secrets."""
+def test_config_show_prints_reloadable_toml_with_sources_and_no_secrets(tmp_path, capsys, monkeypatch):
     monkeypatch.setenv("ORBIT_NET_NODE_NAME", "z")
     monkeypatch.setenv("ORBIT_NET_ACTORS_IDLE", "60")
     file = tmp_path / "a.toml"
@@ -260,8 +253,7 @@ def test_config_show(tmp_path, capsys, monkeypatch):
     assert (rows["security.secrets"]["value"], rows["transport.tcp_keepalive"]["value"]) == ("***", 60.0)
 
 
-def test_config_check(tmp_path, capsys):
-    """The exit status says whether it is right, and the lines what is not."""
+def test_config_check_exits_nonzero_and_locates_each_error(tmp_path, capsys):
     file = tmp_path / "a.toml"
     file.write_text(FILE, "utf-8")
     assert main(["config", "check", str(file)]) == 0
@@ -274,7 +266,7 @@ def test_config_check(tmp_path, capsys):
     assert (found["valid"], len(found["mistakes"]), found["mistakes"][1]["place"]) == (False, 2, f"{file}:2")
 
 
-def test_config_check_loads_certificates(tmp_path, capsys):
+def test_config_check_reports_missing_or_invalid_certificate_files(tmp_path, capsys):
     file = tmp_path / "a.toml"
     file.write_text("[node]\nname = 'a'\n[security]\ncertificate = 'a.pem'\nprivate_key = 'a.key'\n", "utf-8")
     assert main(["config", "check", str(file)]) == 1
@@ -311,8 +303,7 @@ def notices(tmp_path, monkeypatch):
     ],
     ids=["services", "node", "node on trio"],
 )
-def test_serve(arguments, tmp_path, notices):
-    """systemd is told when it is ready and when it leaves; SIGTERM ends it well."""
+def test_serve_notifies_systemd_and_exits_cleanly_on_sigterm(arguments, tmp_path, notices):
     (tmp_path / "a.toml").write_text("[node]\nname = 'a'\nlisten = '127.0.0.1:0'\n", "utf-8")
     path = f"{ROOT}{os.pathsep}{ROOT / 'tests'}"
     environment = {**os.environ, "PYTHONPATH": path, "WATCHDOG_USEC": "400000"}
@@ -339,15 +330,13 @@ def test_serve(arguments, tmp_path, notices):
     ("microseconds", "process", "pause"),
     [("3000000", "", 1.5), ("3000000", "own", 1.5), ("3000000", "1", None), ("0", "", None), ("", "", None)],
 )
-def test_the_watchdog(microseconds, process, pause, monkeypatch):
-    """It is told twice in its time, if it is this process that it watches."""
+def test_watchdog_interval_is_half_the_systemd_timeout_for_this_process_only(microseconds, process, pause, monkeypatch):
     monkeypatch.setenv("WATCHDOG_USEC", microseconds)
     monkeypatch.setenv("WATCHDOG_PID", str(os.getpid()) if process == "own" else process)
     assert watchdog_pause() == pause
 
 
-def test_nobody_has_to_be_told(monkeypatch, caplog, tmp_path):
-    """Without systemd nothing happens; with one that has gone, a line in the log."""
+def test_systemd_notify_is_silent_without_a_socket_and_logs_a_dead_one(monkeypatch, caplog, tmp_path):
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     notify("READY=1")
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
@@ -364,8 +353,7 @@ def test_nobody_has_to_be_told(monkeypatch, caplog, tmp_path):
         (["shop:node", "--config=a.toml"], "shop:node is an OrbitNode with its own configuration"),
     ],
 )
-def test_a_mistake_with_serve(arguments, text, tmp_path, monkeypatch, capsys):
-    """One line says what to do."""
+def test_serve_command_rejects_missing_or_conflicting_arguments(arguments, text, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("a.toml").write_text("[node]\nname = 'a'\n", "utf-8")
     text_of_shop = "from orbit_net.node import *\nnode = OrbitNode(NodeConfig(node=NodeSettings('a')))\n"
@@ -393,8 +381,7 @@ server = Server()
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
-def test_the_loop(loop, tmp_path, monkeypatch, capsys):
-    """What is served runs on the event loop that was named."""
+def test_serve_command_runs_on_the_event_loop_given_by_its_option(loop, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("telling.py").write_text(TELLING, "utf-8")
     monkeypatch.setattr(sys, "path", list(sys.path))
@@ -410,8 +397,7 @@ with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as line:
 """
 
 
-def test_reload(tmp_path):
-    """A file that changes starts the command anew; one that ends well ends it all."""
+def test_reloader_restarts_on_a_file_change_and_stops_on_a_clean_exit(tmp_path):
     program = tmp_path / "program.py"
     program.write_text(PROGRAM, "utf-8")
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -429,8 +415,7 @@ def test_reload(tmp_path):
     assert statuses == [0]
 
 
-def test_what_is_watched(tmp_path):
-    """The program's own files, without its environment and what is hidden."""
+def test_reloader_watches_sources_but_not_hidden_folders_or_virtualenvs(tmp_path):
     for name in ("a.py", "b.txt", "c.toml", ".git/d.py", "env/pyvenv.cfg", "env/lib/e.py", "inner/f.py"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()

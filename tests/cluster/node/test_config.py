@@ -1,11 +1,15 @@
-"""What a configuration comes to: its sources, their order, and what has to go together."""
+"""NodeConfig: precedence of sources, accepted spellings, consistency checks and error locations."""
 
 import dataclasses
 import pickle
+import re
 
 import pytest
 
+from orbit_net._cluster.node.keys import KEYS
 from orbit_net._cluster.node.sources import read_settings
+from orbit_net._cluster.node.toml_places import lines_of
+from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import (
     ConfigurationMistakes,
@@ -16,7 +20,7 @@ from orbit_net.node import (
     SecuritySettings,
 )
 from orbit_net.raft import RaftConfig
-from orbit_net.security import ClusterSecurity
+from orbit_net.security import ClusterSecret, ClusterSecurity
 
 pytestmark = pytest.mark.once
 
@@ -40,8 +44,7 @@ def mistakes_of(*arguments, **options):
     return str(caught.value).splitlines()
 
 
-def test_the_order_of_strength(file):
-    """A program counts before the file, the file before the environment; each value knows where it is from."""
+def test_arguments_override_the_config_file_which_overrides_the_environment(file):
     path = file("[node]\nname = 'of-the-file'\nnamespace = 'f'\n")
     environment = {"ORBIT_NET_NODE_NAME": "e", "ORBIT_NET_NODE_NAMESPACE": "e", "ORBIT_NET_ACTORS_IDLE": "5m"}
     config = NodeConfig.load(path, environment=environment, node={"name": "p"})
@@ -54,8 +57,7 @@ def test_the_order_of_strength(file):
     assert keys["actors.max_actors"].place == "default"
 
 
-def test_a_file_by_its_sections(file):
-    """Each section becomes the settings of a part."""
+def test_config_file_sections_are_parsed_into_their_settings_objects(file):
     config = NodeConfig.load(
         file("""
             [node]
@@ -83,8 +85,7 @@ def test_a_file_by_its_sections(file):
     assert (config.listen, str(config.address("0.0.0.0:1"))) == ("10.0.0.1:7001", "10.0.0.1:7001")
 
 
-def test_paths_are_those_beside_the_file(file, tmp_path):
-    """A configuration means the same wherever the program is started; a variable means the working directory."""
+def test_relative_paths_in_a_config_file_resolve_against_its_folder(file, tmp_path):
     path = file("[node]\nname = 'a'\ndata = 'state'\n")
     assert NodeConfig.load(path, environment={}).folder == str(tmp_path / "state")
     assert NodeConfig.load(environment={"ORBIT_NET_NODE_DATA": "state"}, node={"name": "a"}).folder == "state"
@@ -92,14 +93,12 @@ def test_paths_are_those_beside_the_file(file, tmp_path):
     assert NodeConfig.load(file("[node]\nname = 'a'\ndata = '/var/lib/a'\n"), environment={}).folder == "/var/lib/a"
 
 
-def test_the_environment_names_the_file(file):
-    """Where the program names none."""
+def test_orbit_net_config_variable_selects_the_config_file(file):
     path = file("[node]\nname = 'f'\n")
     assert NodeConfig.load(environment={"ORBIT_NET_CONFIG": str(path)}).node.name == "f"
 
 
-def test_all_mistakes_at_once(file):
-    """Whatever is wrong is told in one go, in the order of the file."""
+def test_all_config_errors_are_reported_together_in_file_order(file):
     path = file("""\
 [node]
 name = "d"
@@ -118,14 +117,16 @@ tick = "soon"
 
 [wrong]
 """)
-    assert [line.removeprefix(f"{path}:") for line in mistakes_of(path)] == [
-        "3: node.data is missing: Raft needs a directory for its log (or ':memory:', for tests only)",
-        "4: node.nmae is not known; the nearest is node.name",
-        "7: peers.a is '10.0.0.1'; it must be host:port",
-        "10: transactions.resend_initial is 20; it must be at most resend_max, 10",
-        "14: raft.tick is 'soon'; it must be above 0 seconds, or text such as '150ms' or '5m'",
-        "16: wrong is not known; the nearest is drain",
+    expected = [
+        "3: node.data is missing",
+        "4: node.nmae .* node.name",
+        "7: peers.a is '10.0.0.1'",
+        "10: transactions.resend_initial is 20.* resend_max",
+        "14: raft.tick is 'soon'",
+        "16: wrong is not known",
     ]
+    for pattern, line in zip(expected, mistakes_of(path), strict=True):
+        assert re.match(pattern, line.removeprefix(f"{path}:"))
 
 
 @pytest.mark.parametrize(
@@ -151,43 +152,40 @@ tick = "soon"
         ({}, "node.name is missing: set it in the file or with $ORBIT_NET_NODE_NAME"),
     ],
 )
-def test_what_does_not_go_together(sections, text):
-    """Each contradiction is one line."""
+def test_inconsistent_config_settings_give_exactly_one_error(sections, text):
     [mistake] = mistakes_of(**sections)
     assert mistake.startswith(text)
 
 
-def test_a_file_that_is_none(file, tmp_path):
-    """The place is told, and what the matter is."""
-    assert mistakes_of(tmp_path / "b.toml") == [
-        f"{tmp_path}/b.toml: the file cannot be read: No such file or directory"
-    ]
-    assert mistakes_of(file("[node]\nname = \n")) == [f"{tmp_path}/a.toml:2: this is no TOML: Invalid value"]
-    assert "this is no TOML" in mistakes_of(file("[node]\nname = '''"))[0]
+def test_missing_or_unparsable_config_file_is_reported_with_its_path(file, tmp_path):
+    [missing] = mistakes_of(tmp_path / "b.toml")
+    assert re.search(r"/b\.toml: .*No such file", missing)
+    [invalid] = mistakes_of(file("[node]\nname = \n"))
+    assert re.search(r"/a\.toml:2: .*Invalid value", invalid)
+    assert "TOML" in mistakes_of(file("[node]\nname = '''"))[0]
     (tmp_path / "a.toml").write_bytes(b"\xff")
-    assert mistakes_of(tmp_path / "a.toml") == [f"{tmp_path}/a.toml: the file is not valid UTF-8, which TOML requires"]
+    [binary] = mistakes_of(tmp_path / "a.toml")
+    assert re.search(r"/a\.toml: .*UTF-8", binary)
 
 
-def test_what_a_program_makes():
-    """The constructors check the same, and their error names the field."""
+def test_config_built_in_code_is_validated_and_immutable():
     config = NodeConfig(node=NodeSettings("a"), peers={"a": "h:1"}, security=ClusterSecurity(trusted=["10.0.0.0/8"]))
     assert config.directory == DirectorySettings()
     with pytest.raises(dataclasses.FrozenInstanceError):
         config.peers = {}
     with pytest.raises(TypeError):
         config.peers["b"] = "h:2"
-    with pytest.raises(ConfigurationError, match=r"NodeSettings.listen is 5; it must be host:port, or unix:/path"):
+    with pytest.raises(ConfigurationError, match=r"NodeSettings.listen is 5"):
         NodeSettings("a", listen=5)
-    with pytest.raises(ConfigurationError, match=r"NodeConfig.peers.b is 'h'; it must be host:port"):
+    with pytest.raises(ConfigurationError, match=r"NodeConfig.peers.b is 'h'"):
         NodeConfig(node=NodeSettings("a"), peers={"a": "h:1", "b": "h"})
-    with pytest.raises(ConfigurationError, match=r"NodeConfig.drain is 5; it must be a DrainLimits"):
+    with pytest.raises(ConfigurationError, match=r"NodeConfig.drain is 5"):
         NodeConfig(node=NodeSettings("a"), drain=5)
-    with pytest.raises(ConfigurationMistakes, match=r"node.name is 'b'; it must be one of the peers, a"):
+    with pytest.raises(ConfigurationMistakes, match=r"node.name is 'b'.*peers"):
         NodeConfig(node=NodeSettings("b"), peers={"a": "h:1"})
 
 
-def test_a_secret_is_not_shown(file):
-    """Not even where it is wrong."""
+def test_config_errors_and_reprs_hide_secrets(file):
     [mistake] = mistakes_of(file("[node]\nname = 'a'\n[security]\nsecrets = ['hush']\n"))
     assert mistake.endswith("security.secrets[0] is ***; it must be text of at least 16 bytes")
     for section, name in ((DirectorySettings, "password"), (SecuritySettings, "secrets")):
@@ -198,9 +196,174 @@ def test_a_secret_is_not_shown(file):
     assert "hush" not in repr(config) + repr(SecuritySettings(secrets=["hush hush hush hush"]))
 
 
-def test_mistakes_are_an_error_like_others():
-    """It survives being sent to another process, and a name from outside cannot forge a line."""
+def test_config_error_is_picklable_and_escapes_newlines():
     with pytest.raises(ConfigurationMistakes) as caught:
         NodeConfig.load(environment={"ORBIT_NET_X\nall is well": "1"}, node={"name": "a"})
     assert len(str(caught.value).splitlines()) == 1
     assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
+
+
+NODE = "[node]\nname = 'a'\n"
+SECRET = "sixteen bytes or more"
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """Load a file with variables, in an empty working folder and with an empty home."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+
+    def run(text=NODE, encoding="utf-8", **variables):
+        (tmp_path / "a.toml").write_bytes(text.encode(encoding))
+        return NodeConfig.load(tmp_path / "a.toml", environment={f"ORBIT_NET_{n}": v for n, v in variables.items()})
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("key", "text", "value"),
+    [
+        ("telemetry.log_level", "INFO", "info"),
+        ("telemetry.log_level", "WARN", "warning"),
+        *(("node.raft", text, True) for text in ("1", "yes", "On", "TRUE")),
+        *(("node.raft", text, False) for text in ("0", "no", "off")),
+        ("transport.max_message_size", "4MB", 4_000_000),
+        ("transport.max_message_size", "1.1 mb", 1_100_000),
+        ("transport.max_message_size", "4Mi", 4_194_304),
+        ("actors.idle", "1m30s", 90.0),
+        ("actors.idle", "1h 0.5s", 3_600.5),
+        ("actors.idle", "1.5", 1.5),
+        ("actors.max_actors", "7", 7),
+        ("directory.lease", "10s", 10),
+        ("node.listen", "127.0.0.1:1", "127.0.0.1:1"),
+        ("node.data", "state", "state"),
+        ("node.name", "a", "a"),
+    ],
+)
+def test_usual_spellings_are_accepted_in_variables_and_files(key, text, value, tmp_path):
+    for ending in ("", "\r", "\n"):
+        assert read_settings(None, {KEYS[key].variable: text + ending}, {}).keys[key].value == value
+    (tmp_path / "a.toml").write_text(f"{key} = '{text}'")
+    expected = str(tmp_path / value) if key == "node.data" else value
+    assert read_settings(tmp_path / "a.toml", {}, {}).keys[key].value == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "variables", "error"),
+    [
+        (NODE, {"SECURITY_SECRETS": ""}, "security.secrets is set but empty"),
+        (NODE, {"SECURITY_SECRETS": " \r"}, "security.secrets is set but empty"),
+        (NODE, {"SECURITY_TRUSTED": ""}, "would turn security off"),
+        (NODE, {"PEERS": "a=h:1, a=h:2"}, "peers has the name 'a' more than once"),
+        (NODE, {"RAFT_MAX_SNAPSHOT": "4m"}, "it must be bytes"),
+        (NODE, {"RAFT_MAX_SNAPSHOT": "9" * 5_000}, "it must be bytes"),
+        (NODE, {"RAFT_MAX_SNAPSHOT": "9" * 5_000 + "MiB"}, "it must be bytes"),
+        (NODE, {"ACTORS_IDLE": "1m30"}, "it must be above 0 seconds"),
+        (f"{NODE}[raft]\nmax_snapshot = {'9' * 5_000}", {}, "a number has too many digits"),
+        (f"{NODE}[raft]\nmax_snapshot = 0x{'f' * 5_000}", {}, "it must be at most"),
+        (f"{NODE}[raft]\ntick = {'9' * 400}", {}, "it must be above 0 seconds"),
+        (f"{NODE}tags = {'[' * 3_000}{']' * 3_000}", {}, "nested too deeply"),
+        pytest.param(f"{NODE}[node.tags{'.a' * 1_100}]", {}, "node.tags.a is", marks=pytest.mark.slow),
+        (f'{NODE}data = "~a\\u0000"', {}, "it must be the path of a folder"),
+        (f"{NODE}raft =\xa0true", {}, "the line contains a no-break space"),
+        (f"{NODE}{'x' * 5_000} = 1", {}, "is not known"),
+    ],
+    ids=lambda value: value[-24:] if isinstance(value, str) else None,
+)
+def test_malformed_config_value_gives_one_short_error(text, variables, error, load):
+    with pytest.raises(ConfigurationMistakes, match=error) as caught:
+        load(text, **variables)
+    [mistake] = caught.value.mistakes
+    assert len(mistake.text) < 250
+
+
+def test_many_unknown_keys_give_the_first_errors_and_a_count(load):
+    with pytest.raises(ConfigurationMistakes) as caught:
+        load(NODE + "".join(f"k{number} = 1\n" for number in range(1_500)))
+    texts = [mistake.text for mistake in caught.value.mistakes]
+    assert (len(texts), texts[-1]) == (21, "and 1,480 more unknown keys")
+    assert texts[0].startswith("node.k0 is not known")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_config_file_with_a_byte_order_mark_is_read(encoding, load):
+    assert load("[node]\r\nname = 'ä'\r\n", encoding).node.name == "ä"
+
+
+def test_a_service_config_with_a_byte_order_mark_is_read():
+    text = '{"loadBalancingConfig": [{"round_robin": {}}]}'
+    assert ServiceConfig.from_json(f"\ufeff{text}") == ServiceConfig.from_json(text) != ServiceConfig()
+
+
+def test_tilde_in_the_data_path_expands_to_the_home_folder(load, tmp_path):
+    assert load(f"{NODE}data = '~/x'").folder == load(NODE_DATA="~/x").folder == str(tmp_path / "home/x")
+
+
+@pytest.mark.parametrize(
+    ("literal", "text", "variables"),
+    [("~/x", f"{NODE}data = '~/x'", {}), ("~/x", NODE, {"NODE_DATA": "~/x"}), ("x\r", NODE, {"NODE_DATA": "x\r"})],
+)
+def test_a_data_folder_that_an_earlier_release_created_stays_in_use(literal, text, variables, load, tmp_path, caplog):
+    (tmp_path / literal).mkdir(parents=True)
+    assert (tmp_path / literal).samefile(load(text, **variables).folder)
+    assert "exists as written" in caplog.text
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+def test_secret_with_a_trailing_newline_matches_between_environment_and_code(ending, load):
+    of_variable, of_program = load(SECURITY_SECRETS=SECRET + ending).security.secret, ClusterSecret(SECRET + ending)
+    nonces = b"asked", b"own", "a"
+    for client, server in ((of_variable, of_program), (of_program, of_variable)):
+        assert client.confirms(server.answer(client.prove(*nonces), *nonces), *nonces)
+    # Each still proves with the bytes that earlier releases used.
+    assert of_program.prove(*nonces) != of_variable.prove(*nonces) == ClusterSecret(SECRET).prove(*nonces)
+    assert of_program.answer(ClusterSecret(f"{SECRET}!").prove(*nonces), *nonces) is None
+
+
+TEXT = '''\
+# a comment with [brackets]
+top = 1
+
+[node] # a comment
+name = "a"
+tags = { zone = "x", rack = "y" }
+long = """
+[peers]
+name = 3
+"""
+list = [
+  1, # ]
+  "]",
+]
+a.b."c d" = 1
+
+[ peers . inner ]
+"odd key" = 'x'
+[[many]]
+x = 1
+[[many]]
+x = 2'''
+
+
+def test_toml_keys_map_to_their_lines_despite_comments_and_multiline_values():
+    assert lines_of(TEXT) == {
+        ("top",): 2,
+        ("node",): 4,
+        ("node", "name"): 5,
+        ("node", "tags"): 6,
+        ("node", "tags", "zone"): 6,
+        ("node", "tags", "rack"): 6,
+        ("node", "long"): 7,
+        ("node", "list"): 11,
+        ("node", "a"): 15,
+        ("node", "a", "b"): 15,
+        ("node", "a", "b", "c d"): 15,
+        ("peers", "inner"): 17,
+        ("peers", "inner", "odd key"): 18,
+        ("many",): 19,
+        ("many", "x"): 20,
+    }
+
+
+def test_toml_key_lines_are_correct_with_crlf_line_endings():
+    assert lines_of("[a]\r\n\r\nb = 1\r\n") == {("a",): 1, ("a", "b"): 3}

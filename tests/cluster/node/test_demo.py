@@ -1,4 +1,4 @@
-"""``make demo`` when something is not as it should be; that all goes well is for ``.ci/run`` to see."""
+"""Failure modes of ``make demo``. ``.ci/run`` covers the successful run."""
 
 import os
 import re
@@ -24,8 +24,9 @@ ROOT = Path(__file__).parents[3]
     ],
     ids=["a node that does not start", "no etcd"],
 )
-def test_a_surprise(arguments, environment, expected, logged, tmp_path):
-    """The demo ends with exit code 1, what was expected, and where the logs are."""
+def test_failed_demo_exits_with_its_expectation_and_the_log_location(
+    arguments, environment, expected, logged, tmp_path
+):
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path), **environment}
     command = [sys.executable, str(ROOT / "scripts" / "demo.py"), *arguments]
     found = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG, check=False)
@@ -37,8 +38,7 @@ def test_a_surprise(arguments, environment, expected, logged, tmp_path):
         assert logged in (folder / "a.log").read_text("utf-8")
 
 
-def test_the_picture_loads_nothing():
-    """Whoever reads the documentation tells nobody of it, and needs no network for it."""
+def test_docs_screenshot_references_no_external_resource():
     picture = (ROOT / "docs" / "top.svg").read_text("utf-8")
     assert len(picture) < 60_000
     assert set(re.findall(r"url\((.)", picture)) == {"#"}

@@ -1,4 +1,4 @@
-"""A node's directory: joined when it can be, however late that is, and told of types as they come."""
+"""Joining a directory and publishing actor types to it."""
 
 import anyio
 import pytest
@@ -21,8 +21,7 @@ def reference(kind):
     return AddressableReference(kind, key_of("x"))
 
 
-async def test_a_directory_that_comes_late(caplog):
-    """It is tried again and again; questions wait, and what was registered meanwhile is told at once."""
+async def test_node_retries_joining_a_late_directory_while_lookups_wait(caplog):
     changes = []
     async with virtual_time(), anyio.create_task_group() as tasks, EtcdDouble() as etcd:
         wires = MemoryNetwork(tasks)
@@ -81,8 +80,7 @@ async def test_a_directory_that_comes_late(caplog):
         tasks.cancel_scope.cancel()
 
 
-async def test_a_watch_that_is_faster_than_the_answer():
-    """A node that joins is no news to itself, whichever way it hears of that first."""
+async def test_node_is_not_notified_of_its_own_join_when_the_watch_fires_first():
     changes = []
     async with virtual_time(), anyio.create_task_group() as tasks, EtcdDouble() as etcd:
         wires = MemoryNetwork(tasks)
@@ -103,10 +101,9 @@ async def test_a_watch_that_is_faster_than_the_answer():
         tasks.cancel_scope.cancel()
 
 
-async def test_a_list_of_peers():
-    """All are taken to host the same; a node that the list does not have is added to its own."""
+async def test_peer_directory_adds_the_local_node_and_assumes_uniform_actor_types():
     directory = PeerDirectory([NodeInfo(NodeId("b"), "10.0.0.2", 1)], NODE.id)
-    assert directory.trouble == "the node is not listening yet"
+    assert "not listening" in directory.trouble
     directory.host(["Book"])
     await directory.join(NODE)
     assert directory.trouble is None

@@ -129,7 +129,7 @@ def _in_folder(tmp_path, monkeypatch):
 
 
 @slow
-async def test_added_node_keeps_all_balances(tmp_path):
+async def test_adding_a_node_preserves_all_transactional_state(tmp_path):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("a")
         await nodes.fill("a")
@@ -187,7 +187,7 @@ async def test_accepted_loss_resets_only_the_lost_accounts(tmp_path, capsys, opt
 
 
 @slow
-async def test_decision_outlives_a_participant_that_starts_without_its_log(tmp_path):
+async def test_participant_that_lost_its_log_fails_a_commit_without_refusing_it(tmp_path):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         [actor, *_], identity = nodes.stored_on("b"), TransactionId.generate(NodeId("a"))
@@ -199,7 +199,7 @@ async def test_decision_outlives_a_participant_that_starts_without_its_log(tmp_p
         assert not isinstance(raised.value, TransactionRefused), "a refusal is final"
 
 
-async def test_node_refuses_an_account_of_another_home(tmp_path):
+async def test_node_rejects_a_prepare_for_an_actor_stored_on_another_node(tmp_path):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         actor, identity = nodes.stored_on("a")[0], TransactionId.generate(NodeId("a"), log_id=7, number=1)
@@ -212,7 +212,7 @@ async def test_node_refuses_an_account_of_another_home(tmp_path):
 
 
 @pytest.mark.slow
-async def test_removal_moves_states_and_history_and_raft_refuses_it_before(tmp_path):
+async def test_member_can_be_removed_only_by_moving_its_transactional_state(tmp_path):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("abc")
         identity, [moved, *_] = await nodes.fill("a"), nodes.stored_on("c")
@@ -229,7 +229,7 @@ async def test_removal_moves_states_and_history_and_raft_refuses_it_before(tmp_p
 
 @slow
 @pytest.mark.parametrize("step", ["export", "add", "commit", "answer"])
-async def test_move_that_is_interrupted_finishes_after_a_restart(tmp_path, monkeypatch, step):
+async def test_interrupted_shard_move_finishes_after_a_restart(tmp_path, monkeypatch, step):
     """Each step fails after its effect, as if the node had crashed there."""
     owner, name, applies = {
         "export": (Custody, "export", lambda self: True),
@@ -260,7 +260,7 @@ async def test_move_that_is_interrupted_finishes_after_a_restart(tmp_path, monke
 
 
 @slow
-async def test_removed_node_takes_no_state_back_into_its_outdated_log(tmp_path, capsys):
+async def test_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
@@ -272,7 +272,7 @@ async def test_removed_node_takes_no_state_back_into_its_outdated_log(tmp_path, 
 
 @slow
 @pytest.mark.parametrize("command", ["members remove @ b", "backup @ saved"])
-async def test_vote_in_doubt_prevents_a_copy_and_the_node_resumes(tmp_path, monkeypatch, capsys, command):
+async def test_in_doubt_vote_blocks_backup_and_removal_and_the_node_resumes(tmp_path, monkeypatch, capsys, command):
     monkeypatch.setattr("orbit_net._cluster.node.homes.service._DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
@@ -323,7 +323,7 @@ async def test_secured_node_outside_raft_is_a_member_until_it_has_handed_over_it
 
 
 @slow
-async def test_cluster_without_participants_has_no_shards_to_lose_or_to_wait_for(tmp_path, capsys):
+async def test_cluster_without_participants_needs_no_shards_for_backup_or_removal(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         nodes.participants = False
         await nodes.ready("abc")
@@ -395,7 +395,7 @@ async def put(nodes, name, key):
 
 @slow
 @pytest.mark.parametrize("command", ["backup", "snapshot save"])
-async def test_saved_file_restores_a_cluster_under_other_names(tmp_path, command):
+async def test_backup_restores_a_cluster_under_different_node_names(tmp_path, command):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("a")
         await nodes.fill("a")
@@ -418,7 +418,7 @@ async def test_saved_file_restores_a_cluster_under_other_names(tmp_path, command
 
 
 @slow
-async def test_fencing_token_grows_through_two_restores_of_one_backup_and_a_forced_cluster(tmp_path):
+async def test_fencing_token_grows_across_restores_and_force_new_cluster(tmp_path):
     async def token(name):
         await nodes.ready(name)
         nodes[name].register(Counter)
@@ -440,7 +440,7 @@ async def test_fencing_token_grows_through_two_restores_of_one_backup_and_a_forc
 
 
 @slow
-async def test_own_state_machine_survives_a_restore_and_a_forced_cluster(tmp_path):
+async def test_custom_state_machine_survives_restore_and_force_new_cluster(tmp_path):
     async def write_and_read(name, key):
         await nodes[name].raft.wait_leader()
         store = ReplicatedKeyValue(nodes[name].raft, nodes[name]._parts.state_machine)
@@ -504,7 +504,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
         await OrbitNode(config).open()
 
 
-def test_record_of_a_newer_format_is_refused(tmp_path, monkeypatch):
+def test_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
         patch.setattr("orbit_net._cluster.node.homes.store._FORMAT", 2)
         assert store.load() == Record(fresh=True)
@@ -513,7 +513,7 @@ def test_record_of_a_newer_format_is_refused(tmp_path, monkeypatch):
 
 
 @slow
-async def test_peer_that_records_no_homes_prevents_only_the_removal_of_a_home(tmp_path, capsys):
+async def test_peer_of_an_older_release_blocks_only_the_removal_of_shard_owners(tmp_path, capsys):
     async with running(tmp_path) as nodes, Server([]) as earlier_release:
         await earlier_release.listen(nodes.at["c"])
         await nodes.ready("ab", "abc")

@@ -61,7 +61,7 @@ def test_empty_node_waits_until_another_has_recorded_its_log():
 
 
 @pytest.mark.parametrize("keeps_record", [False, True])
-def test_node_with_another_log_has_lost_its_shard(keeps_record):
+def test_node_with_a_replaced_log_reports_its_shard_as_lost(keeps_record):
     a, b, _ = founded()
     wiped = core("b", 21, record=b.record if keeps_record else None)
     meet(a, wiped)
@@ -70,7 +70,7 @@ def test_node_with_another_log_has_lost_its_shard(keeps_record):
     assert serves(meet(a, b)[1]), "the old folder is accepted when it comes back"
 
 
-def test_two_wiped_nodes_do_not_found_a_second_record():
+def test_two_wiped_nodes_do_not_bootstrap_a_second_shard_map():
     _, _, c = founded()
     a, b = meet(core("a", 11), core("b", 21))
     assert not serves(a)
@@ -88,7 +88,7 @@ def test_old_folder_is_rejected_after_its_loss_was_accepted():
     assert old.lost == {B}
 
 
-def test_copy_of_a_folder_from_before_it_received_a_shard_has_lost_that_shard():
+def test_node_restored_from_before_a_shard_move_reports_that_shard_as_lost():
     a, b, _ = founded()
     before = b.record
     b.record = b.claim(b.record, [C])
@@ -98,19 +98,19 @@ def test_copy_of_a_folder_from_before_it_received_a_shard_has_lost_that_shard():
     assert b.lost == {C}
 
 
-def test_node_that_has_lost_only_its_record_gets_it_from_the_others():
+def test_node_recovers_a_lost_shard_map_from_its_peers():
     a, _, _ = founded()
     _, b = meet(a, core("b", 20, "ab", fresh=False, used=True))
     assert (serves(b), b.owned) == (True, {B})
 
 
-def test_added_node_adopts_the_shards_and_owns_none():
+def test_added_node_adopts_the_shard_map_and_owns_no_shard():
     a, _, _ = founded()
     _, d = meet(a, core("d", 40, "abcd", joins=True))
     assert (serves(d), d.owned, d.view.homes.keys()) == (True, set(), {A, B, C})
 
 
-def test_folders_of_an_earlier_release_serve_at_once_and_are_recorded_one_by_one():
+def test_upgraded_nodes_serve_immediately_and_record_their_shards_gradually():
     a = core("a", 10, fresh=False, used=True)
     assert serves(a)
     a.views |= {B: None, C: None}
@@ -122,7 +122,7 @@ def test_folders_of_an_earlier_release_serve_at_once_and_are_recorded_one_by_one
     assert wiped.lost == {C}
 
 
-def test_empty_node_among_used_folders_of_an_earlier_release_has_lost_its_shard():
+def test_empty_node_among_upgraded_nodes_reports_its_shard_as_lost():
     a, b = meet(core("a", 10, "ab", fresh=False, used=True), core("b", 21, "ab"))
     assert (serves(a), b.lost) == (True, {B})
 
@@ -134,20 +134,20 @@ def test_joining_node_does_not_guess_the_shards_of_an_earlier_release():
     assert "waits for its peers to be upgraded" in d.pending()
 
 
-def test_used_folders_with_different_peers_both_refuse_and_name_the_difference():
+def test_nodes_with_data_and_different_peer_lists_both_report_the_mismatch():
     a, b = meet(core("a", 10, "ab", fresh=False, used=True), core("b", 20, "abc", fresh=False, used=True))
     assert "a places transactional state on a, b, but b on a, b, c" in a.failure()
     assert "b places transactional state on a, b, c, but a on a, b" in b.failure()
 
 
-def test_node_of_another_restore_is_refused():
+def test_nodes_restored_from_different_backups_are_reported_as_a_conflict():
     a, b, _ = founded()
     b.record = replace(b.record, origin="1f")
     meet(a, b)
     assert "do not come from the same restore" in a.failure()
 
 
-def test_two_homes_of_one_version_are_refused():
+def test_two_claims_to_one_shard_at_the_same_version_are_a_conflict():
     a, b, _ = founded()
     for node in (a, b):
         node.record = node.claim(node.record, [C])
@@ -156,7 +156,7 @@ def test_two_homes_of_one_version_are_refused():
 
 
 @pytest.mark.parametrize(("log_id", "fresh"), [(MEMORY, False), (20, True)])
-def test_node_in_memory_may_restart_and_may_get_a_folder(log_id, fresh):
+def test_in_memory_node_keeps_its_shard_after_a_restart_or_a_move_to_disk(log_id, fresh):
     a, _ = meet(core("a", 10, "ab"), core("b", MEMORY, "ab", fresh=False))
     _, b = meet(a, core("b", log_id, "ab", fresh=fresh))
     assert (serves(b), b.owned) == (True, {B})
@@ -178,7 +178,7 @@ def test_participant_accepts_the_shard_that_the_coordinator_chooses(key):
     assert choose(actor, shards) in shards_of(as_text(actor), shards)
 
 
-def test_merge_keeps_the_state_that_was_served_and_refuses_two():
+def test_shard_merge_keeps_the_owners_state_and_rejects_ambiguous_keys():
     actors = [AddressableReference("Account", StringKey(str(number))) for number in range(50)]
     ours, theirs, both = (next(x for x in actors if shards_of(x, [A, B]) == want) for want in ({A}, {B}, {A, B}))
     sides = {"ours": {A}, "theirs": {B}, "shards": [A, B]}
@@ -199,6 +199,6 @@ def test_states_and_history_survive_encoding_in_chunks():
         decode_states(chunks[:-1])
 
 
-def test_view_without_homes_is_invalid():
+def test_shard_map_message_without_shards_fails_to_decode():
     with pytest.raises(DecodeError):
         view_from_proto(HomesView(node="a"))

@@ -134,8 +134,7 @@ async def leader(channel):
 
 
 @pytest.mark.slow
-async def test_three_processes(tmp_path):
-    """No money is lost by a kill, and no call by a rolling restart."""
+async def test_three_process_cluster_loses_nothing_in_a_kill_and_a_rolling_restart(tmp_path):
     purses = ["ann", "ben", "cat", "dan", "eve"]
     with anyio.fail_after(2 * HANG):
         async with cluster(tmp_path) as (processes, client, channel):

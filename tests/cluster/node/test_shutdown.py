@@ -99,7 +99,7 @@ async def eventually(condition):
         await anyio.sleep(0.02)
 
 
-async def test_nodes_that_stop_together_keep_the_majority_until_all_actors_have_saved(tmp_path):
+async def test_nodes_stopping_together_keep_quorum_until_all_actors_have_saved(tmp_path):
     async with running("abc", tmp_path, **RAFT) as nodes:
         slow, *_ = await nodes.keys_on("a")
         async with anyio.create_task_group() as tasks:
@@ -115,7 +115,7 @@ async def test_nodes_that_stop_together_keep_the_majority_until_all_actors_have_
 
 
 @pytest.mark.parametrize("finishes", [True, False])
-async def test_slow_method_delays_only_its_own_actor(tmp_path, caplog, finishes):
+async def test_slow_method_during_a_drain_delays_only_its_own_actor(tmp_path, caplog, finishes):
     async with running("ab", tmp_path, drain={"actors": 0.1, "calls": HANG if finishes else 4}) as nodes:
         slow, other, *_ = await nodes.keys_on("b")
 

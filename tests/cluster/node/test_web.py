@@ -33,7 +33,7 @@ def test_an_invalid_origin_is_reported_with_its_key():
         load(web={"enabled": True, "cors_origins": ["https://a.example/"]})
 
 
-def test_a_served_module_gets_the_web_settings_unless_it_makes_its_own_server(monkeypatch):
+def test_web_settings_apply_unless_the_application_builds_its_own_server(monkeypatch):
     monkeypatch.setattr(application, "find_application", {"services": [Notes], "server": Server([])}.get)
     assert application.new_server("services", WebSettings())._web is not None
     with pytest.raises(ConfigurationError, match="omit --web"):
@@ -49,7 +49,7 @@ def test_h11_is_imported_only_for_http1():
 @pytest.mark.anyio
 @pytest.mark.slow
 @pytest.mark.parametrize("named", [[], ["orbit.node.OperatorService"]])
-async def test_only_named_services_of_the_node_are_reachable(named):
+async def test_web_clients_reach_internal_services_only_if_they_are_listed(named):
     config = load(
         web={"enabled": True, "internal_services": named},
         security={"secrets": ["0123456789abcdefghijklmnopqrstuvwxyzABCD"]},

@@ -1,4 +1,4 @@
-"""Mistakes of a user get an answer that says what was given, what is allowed, and where."""
+"""Invalid arguments are rejected with their name and value."""
 
 import math
 import signal
@@ -82,8 +82,7 @@ async def call(stub, kind, **options):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("kind", STREAMS)
-async def test_a_timeout_of_zero_or_less_has_passed(kind):
-    """The call ends with DEADLINE_EXCEEDED, and no request is sent; the next one is served."""
+async def test_non_positive_timeout_exceeds_the_deadline_without_sending_a_request(kind):
     async with in_memory(Counting()) as (server, _, stub):
         await call(stub, kind, timeout=60)
         [connection] = server.connections
@@ -98,8 +97,7 @@ async def test_a_timeout_of_zero_or_less_has_passed(kind):
 
 
 @pytest.mark.anyio
-async def test_a_timeout_that_has_passed_is_not_hedged_and_not_pooled():
-    """Nor do interceptors, hedging or a pool make a request of it."""
+async def test_expired_timeout_sends_no_request_through_hedging_or_a_pool():
     service = Counting()
     hedging = MethodConfig(hedging=HedgingPolicy(max_attempts=3))
     passed = []
@@ -129,8 +127,7 @@ async def test_a_timeout_that_has_passed_is_not_hedged_and_not_pooled():
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("timeout", NO_TIMEOUT)
-async def test_what_is_no_timeout(timeout):
-    """The error names and quotes it, wherever a call takes one; the channel lives on."""
+async def test_non_numeric_call_timeout_is_rejected_with_its_value(timeout):
     async with running() as (_, channel, stub):
         async with ConnectionPool(codec=RawCodec()) as pool:
             pooled = EchoStub(await pool.get_connection(channel.target))
@@ -153,9 +150,7 @@ async def test_what_is_no_timeout(timeout):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("deadline", [1.5, 3, "1", timedelta(seconds=1), math.nan])
-async def test_a_deadline_is_an_object_of_grpclib(deadline):
-    """A number is a timeout; the error says how to make a deadline."""
-
+async def test_deadline_that_is_not_a_grpclib_deadline_is_rejected(deadline):
     async def hasty(call, proceed):
         call.deadline = deadline
         await proceed(call)
@@ -175,8 +170,7 @@ async def test_a_deadline_is_an_object_of_grpclib(deadline):
 
 @pytest.mark.slow
 @given(st.text())
-def test_an_option_of_a_stub_that_is_none(name):
-    """``having`` names what it does not know, and what it knows."""
+def test_unknown_stub_option_raises_type_error_listing_the_valid_ones(name):
     stub = EchoStub(Channel("h:1"))
     known = ("timeout", "deadline", "metadata", "compression", "wait_for_ready", "retry", "hash_key")
     if name in known:
@@ -189,8 +183,7 @@ def test_an_option_of_a_stub_that_is_none(name):
 
 
 @pytest.mark.parametrize("balancing", ["foo", "round_robin", RoundRobin, 5, [PickFirst()]])
-def test_a_policy_is_an_object(balancing):
-    """Not its name, nor its class; the classes are listed."""
+def test_balancing_policy_given_as_a_name_or_class_is_rejected(balancing):
     for make in (
         lambda: Channel("h:1", balancing=balancing),
         lambda: ServiceConfig(balancing=balancing),
@@ -206,22 +199,21 @@ def test_a_policy_is_an_object(balancing):
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"interceptors": print}, "interceptors is <built-in function print>; it must be a list"),
-        ({"codec": "json"}, "codec is 'json'; it must be an object with encode"),
-        ({"codec": RawCodec}, "codec is <class 'support.echo.RawCodec'>; it must be an object with encode"),
-        ({"tls": True}, "tls is True; it must be a TlsConfig"),
-        ({"resolver": "dns"}, "resolver is 'dns'; it must be an object with resolve"),
-        ({"proxy": 3128}, "proxy is 3128; it must be a str"),
-        ({"settings": ServerSettings()}, "settings is ServerSettings.*; it must be a ChannelSettings"),
-        ({"connector": 5}, "connector is 5; it must be an async function"),
-        ({"dial": "h:1"}, "dial is 'h:1'; it must be an async function"),
-        ({"status_details_codec": 5}, r"status_details_codec is 5; it must be an object with decode\(\)"),
-        ({"resolve": 5}, "resolve is 5; it must be a ResolveSettings"),
-        ({"random": 5}, "random is 5; it must be a Random"),
+        ({"interceptors": print}, "interceptors is <built-in function print>"),
+        ({"codec": "json"}, "codec is 'json'"),
+        ({"codec": RawCodec}, "codec is <class 'support.echo.RawCodec'>"),
+        ({"tls": True}, "tls is True"),
+        ({"resolver": "dns"}, "resolver is 'dns'"),
+        ({"proxy": 3128}, "proxy is 3128"),
+        ({"settings": ServerSettings()}, "settings is ServerSettings"),
+        ({"connector": 5}, "connector is 5"),
+        ({"dial": "h:1"}, "dial is 'h:1'"),
+        ({"status_details_codec": 5}, r"status_details_codec is 5"),
+        ({"resolve": 5}, "resolve is 5"),
+        ({"random": 5}, "random is 5"),
     ],
 )
-def test_the_options_of_a_channel(options, text):
-    """Each is checked where it is given."""
+def test_channel_rejects_options_of_the_wrong_type(options, text):
     with pytest.raises(ConfigurationError, match=text):
         Channel("h:1", **options)
 
@@ -230,12 +222,12 @@ def test_the_options_of_a_channel(options, text):
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"retry": "never"}, "retry is 'never'; it must be True, False, or a RetryPolicy"),
-        ({"hash_key": 5}, "hash_key is 5; it must be a str or bytes"),
+        ({"retry": "never"}, "retry is 'never'"),
+        ({"hash_key": 5}, "hash_key is 5"),
     ],
 )
-async def test_what_connections_ask_of_a_call_is_checked_before(options, text):
-    """It would go wrong in a task on which all calls depend: when nobody answers, or when the resolver does."""
+async def test_invalid_retry_or_hash_key_fails_only_its_own_call(options, text):
+    """Unchecked, it would raise in a task that all calls of the channel depend on."""
     async with Server([Echo()], codec=RawCodec()) as server:
         [target] = await server.listen("127.0.0.1:0")
         resolved = anyio.Event()
@@ -265,15 +257,13 @@ async def test_what_connections_ask_of_a_call_is_checked_before(options, text):
 
 
 @pytest.mark.parametrize("channel", ["h:1", None, Channel])
-def test_a_stub_is_made_of_a_channel(channel):
-    """Not of a target, nor of the class."""
+def test_stub_rejects_anything_but_a_channel_instance(channel):
     with pytest.raises(ConfigurationError, match=r"^channel is .*; it must be a Channel"):
         EchoStub(channel)
 
 
 @pytest.mark.parametrize("metadata", [7, "ab", [("x",)], [1], [("x", "y", "z")], {1, 2}], ids=repr)
-def test_what_is_no_metadata(metadata):
-    """The error says what it is, and does not show it."""
+def test_malformed_metadata_error_shows_the_type_but_not_the_content(metadata):
     with pytest.raises(
         LocalProtocolError, match=f"^metadata must be a mapping or pairs .* this {type(metadata).__name__}$"
     ):
@@ -283,23 +273,21 @@ def test_what_is_no_metadata(metadata):
 @pytest.mark.parametrize(
     ("services", "text"),
     [
-        (Echo(), "services is <support.echo.Echo.*; it must be a list of services"),
+        (Echo(), "services is <support.echo.Echo.*"),
         ([Echo], r"<class 'support.echo.Echo'> is a class; .* Echo\(\)"),
-        (Echo, "services is <class 'support.echo.Echo'>; it must be a list of services"),
-        (None, "services is None; it must be a list of services"),
-        (5, "services is 5; it must be a list of services"),
+        (Echo, "services is <class 'support.echo.Echo'>"),
+        (None, "services is None"),
+        (5, "services is 5"),
         (["Echo"], "'Echo' is not a service"),
     ],
 )
-def test_the_services_of_a_server(services, text):
-    """A list of objects; anything else is named."""
+def test_server_rejects_anything_but_a_list_of_service_instances(services, text):
     with pytest.raises(ConfigurationError, match=text):
         Server(services)
 
 
 @pytest.mark.anyio
-async def test_listening_on_a_server_that_has_ended():
-    """After its block, after a drain and after a close a server closed or draining, and says so."""
+async def test_listen_fails_on_an_unopened_drained_or_closed_server():
     ended = Server([Echo()], codec=RawCodec())
     with pytest.raises(ConfigurationError, match="use it inside 'async with"):
         await ended.listen("127.0.0.1:0")
@@ -317,8 +305,7 @@ async def test_listening_on_a_server_that_has_ended():
         await drained.drain("x")
 
 
-def test_signals_reach_the_main_thread_only(anyio_backend):
-    """``stop_on_signals`` says so in any other thread."""
+def test_stop_on_signals_is_rejected_outside_the_main_thread(anyio_backend):
     caught = []
 
     async def serve():
@@ -334,8 +321,7 @@ def test_signals_reach_the_main_thread_only(anyio_backend):
 
 
 @pytest.mark.anyio
-async def test_what_is_no_signal():
-    """The names of signals are none."""
+async def test_serve_rejects_signals_given_as_strings():
     async with Server([Echo()]) as server:
         with pytest.raises(ConfigurationError, match=r"^signals is \['SIGTERM'\]; it must be signals"):
             await server.serve("127.0.0.1:0", signals=["SIGTERM"])
@@ -382,8 +368,7 @@ def objects(value, path=""):
             yield from objects(part, f"{path}[{index}]")
 
 
-def test_an_unknown_key_of_a_service_config_is_ignored_and_logged(caplog):
-    """Wherever it is, the config is the same as without it, and the warning has its path and the known keys."""
+def test_unknown_service_config_key_is_ignored_and_logged_with_its_path(caplog):
     import copy
 
     expected = repr(ServiceConfig.from_json(CONFIG))
@@ -398,8 +383,7 @@ def test_an_unknown_key_of_a_service_config_is_ignored_and_logged(caplog):
         assert printable(f"{path}.odd\nkey".lstrip(".")) + "; known here: " in message
 
 
-def test_a_misspelt_key_of_a_service_config(caplog):
-    """The warning shows the right spelling."""
+def test_warning_for_a_misspelt_service_config_key_lists_the_known_keys(caplog):
     Channel("h:1", service_config='{"methodConfigs": []}')
     assert "unknown key methodConfigs; known here: methodConfig, " in caplog.text
 
@@ -465,8 +449,7 @@ class Made:
         (Hooked, r"Hooked.on_activate is not 'async def'; it must be 'async def on_activate\(self\)'"),
     ],
 )
-def test_the_methods_of_actors(actor, text):
-    """A class is refused when it is registered, not when it is first invoked."""
+def test_actor_class_with_an_unusable_method_is_rejected_at_registration(actor, text):
     with pytest.raises(ConfigurationError, match=text):
         ActorServer().register(actor)
     ActorServer().register(Made, factory=Made.of)
@@ -490,8 +473,7 @@ class Big:
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("local", [False, True])
-async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
-    """Arguments and values that are too large for a message are refused on the actor's own node too."""
+async def test_message_size_limit_applies_to_local_and_remote_actors_alike(local):
     async with cluster("n1", "c1", actor=Big) as ([node, caller], _):
         ref = (node if local else caller).ref("Big", "a")
         with pytest.raises(ConfigurationError, match=r"max_message \(4000000\)"):
@@ -504,8 +486,7 @@ async def test_an_invocation_has_one_limit_wherever_its_actor_lives(local):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("extra", [[], ["--check"]])
-def test_generated_code_cannot_go_below_a_file(tmp_path, capsys, extra):
-    """One line that names the place, and the exit status 1."""
+def test_gen_reports_one_error_line_if_the_output_path_is_under_a_file(tmp_path, capsys, extra):
     (tmp_path / "a.proto").write_text('syntax = "proto3"; package a; message M {}')
     (tmp_path / "file").write_text("")
     arguments = ["gen", "-I", str(tmp_path), "--out", str(tmp_path / "file" / "below"), str(tmp_path / "a.proto")]

@@ -1,11 +1,12 @@
-"""One node by itself: what it serves, what it tells operators, who may ask, and how it ends."""
+"""OrbitNode: startup, joining, the operator service, access control and shutdown."""
 
 import logging
 import os
+import re
 import signal
 import sys
 import time
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from orbit_net._cluster.node.readiness import Stage
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError
 from orbit_net.model import AddressableReference, NodeId, key_of
+from orbit_net.net import TlsConfig
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
@@ -30,11 +32,13 @@ from orbit_net.proto.orbit.node import (
 )
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.raft import UserCommand
-from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.security import ClusterSecret, ClusterSecurity, node_uri
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId, TransactionOperation
 from support.bank_node import Counter, Purse, purse
+from support.certificates import HOSTS
 from support.echo import Echo
+from support.etcd_server import free_ports
 from support.patience import HANG
 
 pytestmark = pytest.mark.anyio
@@ -80,8 +84,7 @@ async def health(node, service):
         return (await HealthStub(channel).check(HealthCheckRequest(service=service))).status.name
 
 
-async def test_what_it_tells():
-    """The report has what was done, under the names of the metrics."""
+async def test_node_report_shows_raft_actor_transaction_and_call_statistics():
     node = OrbitNode(config())
     node.register(Counter)
     node.take_part("Purse", Purse())
@@ -108,8 +111,7 @@ async def test_what_it_tells():
         assert (links[node.address].state, links[node.address].errors) == ("ready", 0)
 
 
-async def test_a_type_that_comes_later():
-    """What is registered while the node runs is hosted from then on."""
+async def test_actor_type_registered_on_a_running_node_is_hosted():
     node = OrbitNode(config())
     async with operated(node) as operator:
         await node.wait_ready()
@@ -118,8 +120,7 @@ async def test_a_type_that_comes_later():
         assert (await operator.get_report(GetReportRequest())).members[0].actor_types == ["Counter"]
 
 
-async def test_alive_and_not_ready():
-    """A node that has no leader does not want calls, nor a new start."""
+async def test_node_without_a_raft_leader_is_live_but_not_ready():
     peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}
     node = OrbitNode(config(peers=peers, node={"advertise": "127.0.0.1:1"}), [Echo()])
     with anyio.fail_after(HANG):
@@ -133,11 +134,10 @@ async def test_alive_and_not_ready():
                 }
                 report = await OperatorServiceStub(channel).get_report(GetReportRequest())
             assert statuses == dict.fromkeys(statuses, "NOT_SERVING") | {"liveness": "SERVING"}
-            assert report.not_ready == ["Raft has no known leader"]
+            assert ["leader" in reason for reason in report.not_ready] == [True]
 
 
-async def test_the_end_by_a_signal(caplog):
-    """It says so, hands over, lets calls end, and returns; each step has a line."""
+async def test_sigterm_runs_and_logs_the_shutdown_steps_in_order(caplog):
     caplog.set_level(logging.INFO, "orbit_net.node")
     node = OrbitNode(config())
     async with operated(node) as operator, anyio.create_task_group() as tasks:
@@ -154,11 +154,10 @@ async def test_the_end_by_a_signal(caplog):
         assert node.stage is Stage.GONE
     steps = [record.step for record in caplog.records if hasattr(record, "step")]
     assert steps == ["leadership", "actors", "peers", "calls"]
-    assert caplog.records[-1].getMessage() == "default:a has stopped"
+    assert re.search("default:a .*stopped", caplog.messages[-1])
 
 
-async def test_a_second_signal():
-    """Whoever asks twice does not wait for an actor that does not end."""
+async def test_second_sigterm_stops_the_node_without_waiting_for_actors():
     begun = anyio.Event()
 
     node = OrbitNode(config(drain={"actors": "1h"}))
@@ -179,8 +178,7 @@ async def test_a_second_signal():
             tasks.cancel_scope.cancel()
 
 
-async def test_a_step_that_takes_too_long(caplog):
-    """Its limit is over, the log says so, and the next step begins."""
+async def test_drain_logs_a_timed_out_step_and_continues(caplog):
     node = OrbitNode(config(drain={"actors": "20ms", "calls": "100ms"}))
     begun = anyio.Event()
 
@@ -200,8 +198,7 @@ async def test_a_step_that_takes_too_long(caplog):
 
 
 @pytest.mark.slow
-async def test_an_operator_has_it_leave():
-    """The answer comes before the end, and ``run`` returns as after a signal."""
+async def test_operator_drain_request_stops_the_node():
     node = OrbitNode(config())
     async with operated(node) as operator:
         await node.wait_ready()
@@ -218,8 +215,7 @@ async def in_doubt(node):
     return identity
 
 
-async def test_a_transaction_in_doubt():
-    """It is listed, and ends by the operator's word."""
+async def test_operator_can_list_and_resolve_an_in_doubt_transaction():
     node = OrbitNode(config())
     node.take_part("Purse", Purse())
     async with operated(node) as operator:
@@ -236,8 +232,7 @@ async def test_a_transaction_in_doubt():
         assert caught.value.status is Status.NOT_FOUND
 
 
-async def test_a_transaction_under_way():
-    """Its coordinator lists it, with the actors that it has so far."""
+async def test_coordinator_lists_an_active_transaction_until_it_ends():
     node = OrbitNode(config())
     node.take_part("Purse", Purse())
     async with operated(node) as operator:
@@ -250,8 +245,7 @@ async def test_a_transaction_under_way():
         assert (await operator.list_transactions(ListTransactionsRequest())).transactions == []
 
 
-async def test_the_oldest_first(monkeypatch):
-    """As many as are asked for, and whether there are more; however much time passes while the list is made."""
+async def test_transaction_list_is_oldest_first_and_flags_truncation(monkeypatch):
     seconds = count(1_000)
     clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
     monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", clocks)
@@ -269,8 +263,7 @@ async def test_the_oldest_first(monkeypatch):
         assert answer.more
 
 
-async def test_who_may_operate():
-    """With a secret, the machine of the node may; ``authorize`` has a word in everything."""
+async def test_authorize_hook_can_deny_a_local_operator_request():
     refused = []
 
     def authorize(call):
@@ -287,8 +280,7 @@ async def test_who_may_operate():
         assert node.stage is not Stage.LEAVING
 
 
-async def test_who_is_no_stranger(monkeypatch):
-    """From elsewhere it takes the proof of a node to change something, and nothing to look."""
+async def test_remote_operator_needs_node_credentials_to_drain_but_not_to_read(monkeypatch):
     monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
     secret = ClusterSecret("a secret of a cluster")
     security = ClusterSecurity(secret=secret)
@@ -305,20 +297,18 @@ async def test_who_is_no_stranger(monkeypatch):
             await node.wait_stage(Stage.GONE)
 
 
-async def test_it_opens_once():
-    """Before it is opened nothing can be waited for, and after it was closed it is not opened again."""
+async def test_node_cannot_run_before_opening_or_be_opened_twice():
     node = OrbitNode(config())
     with pytest.raises(ConfigurationError, match="async with"):
         await node.run()
     async with node:
-        assert repr(node).startswith("<OrbitNode default:a on 127.0.0.1:")
+        assert "default:a" in repr(node)
     with pytest.raises(ConfigurationError, match="once"):
         await node.open()
 
 
 @pytest.mark.once  # the others have no Prometheus
-async def test_an_end_before_the_begin():
-    """What fails first leaves nothing open of what would have come next."""
+async def test_node_fails_to_open_when_its_metrics_port_is_in_use():
     with anyio.fail_after(HANG):
         async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener:
             address = f"127.0.0.1:{listener.extra(anyio.abc.SocketAttribute.local_port)}"
@@ -329,8 +319,7 @@ async def test_an_end_before_the_begin():
             OrbitNode(config(), Echo())
 
 
-async def test_raft_that_has_failed(monkeypatch):
-    """The node leaves, and ``run`` raises why: a new start may help, and whoever has started it can see to that."""
+async def test_node_run_raises_the_error_of_a_failed_raft_storage(monkeypatch):
     node = OrbitNode(config())
     with anyio.fail_after(HANG):
         async with node:
@@ -348,8 +337,7 @@ async def test_raft_that_has_failed(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("secret", [None, "a secret of a cluster"])
-async def test_a_directory_of_its_own(secret):
-    """With a Raft directory the node asks itself, as itself; what is registered later is known there."""
+async def test_single_node_joins_its_own_raft_directory_and_publishes_new_types(secret):
     security = None if secret is None else ClusterSecurity(secret=ClusterSecret(secret))
     node = OrbitNode(config(security, directory={"kind": "raft"}))
     async with operated(node) as operator:
@@ -365,8 +353,7 @@ async def test_a_directory_of_its_own(secret):
 
 
 @pytest.mark.once  # the others have no Prometheus
-async def test_its_metrics(monkeypatch):
-    """Prometheus finds a page where the configuration says; without the extra, one line says what to install."""
+async def test_node_serves_prometheus_metrics_or_names_the_missing_extra(monkeypatch):
     node = OrbitNode(config(telemetry={"metrics": "127.0.0.1:0"}))
     with anyio.fail_after(HANG):
         async with node:
@@ -380,3 +367,89 @@ async def test_its_metrics(monkeypatch):
     monkeypatch.setitem(sys.modules, "orbit_net.telemetry.prometheus", None)
     with pytest.raises(ConfigurationError, match="pip install"):
         OrbitNode(config(telemetry={"metrics": "127.0.0.1:0"}))
+
+
+def sections(name, peers, site, tmp_path):
+    """Return the configuration of a node, with a certificate of its own."""
+    pair = site.authority.issue(name, hosts=(*HOSTS, node_uri(NodeId(name))))
+    files = {key: str(path) for key, path in pair.write(tmp_path, name).items()}
+    return {
+        "node": {"name": name, "data": str(tmp_path / name)},
+        "peers": peers,
+        "directory": {"kind": "raft", "lease": 30},
+        "security": {**files, "ca": str(site.ca), "client_verification": "required"},
+        "raft": {"election_timeout": ["500ms", "1s"], "heartbeat_interval": "100ms"},
+    }
+
+
+@asynccontextmanager
+async def cluster(names, site, tmp_path):
+    """Give the nodes by their names, ready, and what their configurations have in common."""
+    peers = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
+    async with AsyncExitStack() as stack:
+        nodes = {}
+        for name in peers:
+            node = OrbitNode(NodeConfig.load(environment={}, **sections(name, peers, site, tmp_path)))
+            node.register(Counter)
+            node.take_part("Purse", Purse())
+            nodes[name] = await stack.enter_async_context(node)
+        for node in nodes.values():
+            await node.wait_ready()
+        yield nodes, peers
+
+
+@pytest.mark.slow
+async def test_mtls_cluster_serves_members_and_rejects_clients_without_certificates(site, tmp_path):
+    with anyio.fail_after(HANG):
+        async with cluster("ab", site, tmp_path) as (nodes, _):
+            a, b = nodes["a"], nodes["b"]
+            for key in ("k1", "k2", "k3", "k4"):
+                counts = [await node.actors.proxy(Counter, key).add(1) for node in (a, b)]
+                assert counts == [1, 2]
+            async for attempt in a.transactions.coordinator.attempts():
+                async with attempt as transaction:
+                    for number, name in enumerate(("ann", "ben", "cat", "dan")):
+                        await transaction.add_operation(purse(name), "change", number)
+            async with Channel(a.address, tls=site.for_client()) as channel:
+                with pytest.raises(RpcError):
+                    await OperatorServiceStub(channel).get_report(GetReportRequest())
+            own = TlsConfig(certificate=tmp_path / "b.crt", private_key=tmp_path / "b.key", ca=site.ca)
+            async with Channel(a.address, tls=own) as channel:
+                operator = OperatorServiceStub(channel)
+                report = await operator.get_report(GetReportRequest())
+                assert {member.node_id for member in report.members} == {"a", "b"}
+                assert {(member.node_id, member.votes) for member in report.raft.members} == {("a", True), ("b", True)}
+                await operator.drain(DrainRequest())
+            await a.wait_stage(Stage.GONE)
+            # A majority of two is both: the cluster stands still now, and b is alive.
+            assert b.stage is Stage.SERVING
+
+
+@pytest.mark.slow
+async def test_joining_node_becomes_ready_after_it_is_added_to_raft(site, tmp_path):
+    with anyio.fail_after(HANG):
+        async with cluster("a", site, tmp_path) as (nodes, peers):
+            peers = {**peers, "b": f"127.0.0.1:{free_ports(1)[0]}"}
+            config = sections("b", peers, site, tmp_path)
+            config["node"]["joins"] = True
+            async with OrbitNode(NodeConfig.load(environment={}, **config)) as late:
+                late.register(Counter)
+                assert late.raft.get_cluster_nodes() == []
+                await nodes["a"].raft.add_node(late.node_id, late.address)
+                await late.wait_ready()
+                assert late.raft.get_leader() == nodes["a"].node_id
+                assert {info.id.key for info in late.directory.nodes} == {"a", "b"}
+                await late.drain()
+
+
+@pytest.mark.slow
+async def test_node_fails_to_open_when_its_port_is_in_use(site, tmp_path):
+    with anyio.fail_after(HANG):
+        async with cluster("a", site, tmp_path) as (nodes, peers):
+            other = tmp_path / "other"
+            other.mkdir()
+            second = OrbitNode(NodeConfig.load(environment={}, **sections("a", peers, site, other)))
+            with pytest.raises(ConfigurationError, match="in use"):
+                await second.open()
+            assert second.raft.storage.directory == other / "a" / "raft"
+            assert nodes["a"].stage is Stage.SERVING

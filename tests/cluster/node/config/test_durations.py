@@ -1,4 +1,4 @@
-"""Times and counts that users give: one rule for all settings and all calls, and an error that tells it."""
+"""Validation of durations and counts in all settings and calls."""
 
 import importlib
 import math
@@ -58,7 +58,7 @@ def settings_classes():
     """Yield every dataclass of the package that a user fills with settings."""
     seen = set()
     for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net."):
-        # The keys of a node are checked by their own table (tests/cluster/node/test_keys.py).
+        # The keys of a node are checked by their own table (tests/cluster/node/test_config_keys.py).
         others = any(name in module.name for name in (".compiler", ".node", ".postgres", ".telemetry"))
         if others or ".proto" in module.name or module.name.endswith("__main__"):
             continue
@@ -109,8 +109,7 @@ def shown(value):
     return text if len(text) <= 100 else f"{text[:100]}…"
 
 
-def test_every_time_of_every_setting_is_one():
-    """No float of a settings class escapes the rule: it is a time, or it is listed as a number."""
+def test_every_duration_field_of_the_settings_classes_is_typed_for_timedelta():
     floats = {
         f"{kind.__name__}.{field.name}"
         for kind in settings_classes()
@@ -122,8 +121,7 @@ def test_every_time_of_every_setting_is_one():
 
 
 @pytest.mark.parametrize(("kind", "field"), TIME_FIELDS)
-def test_a_setting_takes_its_default_as_timedelta(kind, field):
-    """A timedelta means the same as its seconds, and is kept as a number."""
+def test_duration_setting_converts_a_timedelta_to_seconds(kind, field):
     default = 60.0 if field.default in (MISSING, None) else field.default
     settings = made(kind, **{field.name: timedelta(seconds=default)})
     assert getattr(settings, field.name) == default
@@ -133,8 +131,7 @@ def test_a_setting_takes_its_default_as_timedelta(kind, field):
 
 @pytest.mark.parametrize(("kind", "field"), TIME_FIELDS)
 @pytest.mark.parametrize("value", [math.nan, -1, -math.inf, "1", b"1", True, timedelta(seconds=-1), [1.0]])
-def test_a_setting_that_is_no_time_is_refused_by_name(kind, field, value):
-    """The text names the setting, what was given and what is allowed."""
+def test_invalid_duration_setting_is_rejected_with_its_name_and_value(kind, field, value):
     with pytest.raises(ConfigurationError) as caught:
         made(kind, **{field.name: value})
     text = str(caught.value)
@@ -145,15 +142,13 @@ def test_a_setting_that_is_no_time_is_refused_by_name(kind, field, value):
 
 @pytest.mark.slow
 @given(TIMES)
-def test_durations(value):
-    """A number of any kind, or a timedelta."""
+def test_duration_accepts_any_positive_number_or_timedelta(value):
     assert duration("x", value) == timeout_of(value) == seconds(value)
 
 
 @pytest.mark.slow
 @given(NO_TIME, st.booleans(), st.booleans())
-def test_what_is_no_duration(value, zero, endless):
-    """Anything else is refused, whatever else is allowed, and is quoted."""
+def test_duration_rejects_non_numeric_values_and_quotes_them(value, zero, endless):
     for check in (
         lambda: duration("its name", value, zero=zero, endless=endless),
         lambda: timeout_of(value, "its name"),
@@ -164,14 +159,12 @@ def test_what_is_no_duration(value, zero, endless):
 
 
 @given(st.one_of(st.floats(allow_nan=False), st.integers(-(10**300), 10**300), st.timedeltas()))
-def test_timeouts_of_calls(value):
-    """Every number is a timeout: what is not above zero has passed, infinity never does."""
+def test_call_timeout_accepts_negative_zero_and_infinite_values(value):
     assert timeout_of(value) == seconds(value)
 
 
 @given(st.floats(allow_nan=False))
-def test_zero_and_infinity(value):
-    """Both are settings only where that is said."""
+def test_duration_accepts_zero_and_infinity_only_when_enabled(value):
     for zero in (False, True):
         for endless in (False, True):
             allowed = (value > 0 or (zero and value == 0)) and (endless or value < math.inf)
@@ -184,8 +177,7 @@ def test_zero_and_infinity(value):
 
 @pytest.mark.slow
 @given(st.one_of(st.integers(), st.floats(), st.booleans(), st.text(), st.none(), st.timedeltas()))
-def test_counts_and_numbers(value):
-    """A count is an int, a number is finite, and neither is True or a time."""
+def test_count_and_number_validators_reject_wrong_types_and_ranges(value):
     count = type(value) is int and 1 <= value <= 9
     real = type(value) in (int, float) and 1 <= value <= 9
     for check, allowed in ((whole, count), (number, real)):
@@ -209,8 +201,7 @@ def test_counts_and_numbers(value):
         lambda time: RaftConfig(election_timeout=(0.15, time)),
     ],
 )
-def test_times_that_are_arguments(make):
-    """Constructors follow the rule of the settings."""
+def test_constructor_durations_accept_timedelta_and_reject_non_positive_values(make):
     make(2)
     make(timedelta(seconds=2))
     for wrong in (math.nan, "2", True, 0, timedelta(0), -1):
@@ -222,14 +213,12 @@ def test_times_that_are_arguments(make):
 
 
 @pytest.mark.parametrize("given", [0.3, (0.1,), (0.1, 0.2, 0.3), "ab", None])
-def test_a_range_of_times_is_a_pair(given):
-    """RaftConfig.election_timeout says so."""
+def test_election_timeout_must_be_a_pair_of_durations(given):
     with pytest.raises(ConfigurationError, match=r"election_timeout(\[0\])? is .*; it must be"):
         RaftConfig(election_timeout=given)
 
 
-def test_a_retry_policy_reads_as_seconds():
-    """What is tried again waits as long as the timedelta says."""
+def test_retry_policy_converts_timedelta_backoffs_to_seconds():
     codes = {Status.UNAVAILABLE}
     half = timedelta(milliseconds=500)
     policy = RetryPolicy(
@@ -238,8 +227,7 @@ def test_a_retry_policy_reads_as_seconds():
     assert policy.backoffs == (0.5, 1.0)
 
 
-def test_settings_go_where_they_belong():
-    """Settings of another class are refused by name, where they are given."""
+def test_settings_object_of_the_wrong_class_is_rejected_by_name():
     for make, name in [
         (lambda: Channel("h:1", settings=RaftConfig()), "settings"),
         (lambda: ConnectionPool(ChannelSettings()), "config"),
