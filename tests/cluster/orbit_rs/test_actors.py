@@ -1,4 +1,4 @@
-"""Actors of ours and nodes of Orbit-RS: invocations both ways."""
+"""Actor invocations to and from Orbit-RS."""
 
 from contextlib import asynccontextmanager
 
@@ -28,14 +28,12 @@ async def client_of_ours():
             yield client
 
 
-async def test_a_stream_is_open_before_anything_is_sent():
-    """The headers of the answer come first."""
+async def test_orbit_rs_client_can_open_a_stream_before_sending_a_message():
     async with client_of_ours() as client:
         assert client.ignored == []
 
 
-async def test_its_invocations_are_carried_out():
-    """Without a source, to default:server, with dynamic arguments: the node at the end of the stream is meant."""
+async def test_invocations_from_an_orbit_rs_client_are_executed():
     async with client_of_ours() as client:
         assert [await client.invoke("Ledger", "one", "add", number) for number in (5, 7)] == [5, 12]
 
@@ -50,8 +48,8 @@ async def test_its_invocations_are_carried_out():
         ("Ledger", "crash", [], "RuntimeError"),
     ],
 )
-async def test_its_failures_are_ones_that_it_understands(actor, method, values, said):
-    """It hears of every failure as ``invocation_response_error``, and does not wait its time out."""
+async def test_failures_reach_an_orbit_rs_client_as_invocation_errors(actor, method, values, said):
+    """It ignores other error messages and would wait until its timeout."""
     async with client_of_ours() as client:
         with pytest.raises(OrbitRsRefusal, match=said):
             await client.invoke(actor, "one", method, *values)
@@ -74,8 +72,7 @@ async def asking(*peers):
 
 
 @pytest.mark.slow
-async def test_an_actor_of_the_new_version_is_invoked():
-    """It drops the question who it is, and answers invocations all the same; ids pair them."""
+async def test_concurrent_calls_to_an_orbit_rs_actor_get_matching_responses():
     async with OrbitRsNode() as peer, asking(peer) as node:
         values = {}
 
@@ -89,23 +86,20 @@ async def test_an_actor_of_the_new_version_is_invoked():
 
 
 @pytest.mark.slow
-async def test_named_arguments_go_by_position():
-    """What a proxy sends is a sequence, in the order of the method, where the node cannot take a map."""
+async def test_proxy_sends_keyword_arguments_positionally_to_orbit_rs():
     async with OrbitRsNode(methods={"add": lambda amount, tag: [amount, tag]}) as peer, asking(peer) as node:
         assert await node.proxy(Ledger, "one").add(tag="late", amount=5) == [5, "late"]
 
 
 @pytest.mark.slow
-async def test_what_it_refuses_is_the_callers():
-    """Its words and its platform are raised."""
+async def test_orbit_rs_error_is_raised_with_its_message_and_platform():
     async with OrbitRsNode() as peer, asking(peer) as node:
         with pytest.raises(InvocationFailed, match="Method not found: ghost") as caught:
             await node.ref("Ledger", "one").invoke("ghost")
         assert caught.value.platform == "rust"
 
 
-async def test_the_old_version_fails_an_invocation_at_once():
-    """A node that sends the question back runs no actors: the caller hears of it, and not of a timeout."""
+async def test_call_to_an_old_echoing_orbit_rs_node_fails_without_timing_out():
     async with OrbitRsNode("old") as peer, asking(peer) as node:
         with pytest.raises(OrbitError) as caught:
             await node.ref("Ledger", "one").invoke("add", 1)

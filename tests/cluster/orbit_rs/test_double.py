@@ -1,9 +1,11 @@
-"""The double of an Orbit-RS node does on the wire what the real ones were seen to do."""
+"""The fake Orbit-RS node reproduces the observed behaviour of real ones, including their Raft bugs."""
 
 from random import Random
 
 import anyio
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -29,6 +31,15 @@ from orbit_net.proto.orbit.shared import (
 from orbit_net.proto.orbit.shared.services import ConnectionServiceBase, ConnectionServiceStub, HealthServiceStub
 from orbit_net.proto.orbit.transactions import HealthCheckRequest as TransactionHealthCheckRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.raft import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    Entry,
+    Role,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
 from orbit_net.server import Server
 from orbit_net.status import Status
 from support.orbit_rs import OrbitRsClient, OrbitRsConsensus, OrbitRsNode, OrbitRsRaft, OrbitRsRefusal
@@ -49,8 +60,7 @@ def asking(number, arguments, method="add"):
 
 
 @VERSIONS
-async def test_its_id_is_another_at_each_call(version):
-    """GetConnectionInfo tells nothing about who answers."""
+async def test_fake_orbit_rs_returns_a_new_node_id_on_each_call(version):
     async with OrbitRsNode(version) as node, Channel(node.target) as channel:
         stub = ConnectionServiceStub(channel)
         ids = {(await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=10)).node_id.key for _ in "ab"}
@@ -58,8 +68,7 @@ async def test_its_id_is_another_at_each_call(version):
 
 
 @VERSIONS
-async def test_it_is_healthy_under_every_name(version):
-    """Check gives the one state, and Watch gives it once and ends."""
+async def test_fake_orbit_rs_reports_serving_for_any_service_name(version):
     async with OrbitRsNode(version) as node, Channel(node.target) as channel:
         stub = HealthServiceStub(channel)
         for service in ("", "ghost"):
@@ -70,8 +79,7 @@ async def test_it_is_healthy_under_every_name(version):
 
 
 @VERSIONS
-async def test_its_headers_come_before_any_message(version):
-    """Who opens a stream hears of it at once."""
+async def test_fake_orbit_rs_sends_headers_before_any_message(version):
     async with OrbitRsNode(version) as node, Channel(node.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             await stream.send_request()
@@ -81,8 +89,7 @@ async def test_its_headers_come_before_any_message(version):
         assert node.connection.received == []
 
 
-async def test_the_old_version_sends_everything_back():
-    """Each message comes back with one attempt more, whatever it says."""
+async def test_fake_old_orbit_rs_echoes_messages_with_one_more_attempt():
     async with OrbitRsNode("old") as node, Channel(node.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             response = MessageContentProto(info_response=ConnectionInfoResponseProto())
@@ -92,8 +99,7 @@ async def test_the_old_version_sends_everything_back():
                 assert await stream.recv_message() == MessageProto(7, content=content, attempts=attempts + 1)
 
 
-async def test_the_new_version_answers_invocations_and_drops_the_rest():
-    """A sequence of arguments gets its value, a map serde's complaint, and a question about the node nothing."""
+async def test_fake_new_orbit_rs_responds_only_to_invocations():
     async with OrbitRsNode("new") as node, Channel(node.target) as channel:
         async with ConnectionServiceStub(channel).open_stream(timeout=30) as stream:
             await stream.send_message(MessageProto(message_id=1, content=INFO_REQUEST))
@@ -109,8 +115,7 @@ async def test_the_new_version_answers_invocations_and_drops_the_rest():
 
 
 @VERSIONS
-async def test_nobody_serves_transactions_without_an_application(version):
-    """No TransactionService is shipped."""
+async def test_fake_orbit_rs_has_no_transaction_service_by_default(version):
     async with OrbitRsNode(version) as node, Channel(node.target) as channel:
         with pytest.raises(RpcError) as caught:
             await TransactionServiceStub(channel).transaction_health_check(TransactionHealthCheckRequest(), timeout=10)
@@ -120,8 +125,7 @@ async def test_nobody_serves_transactions_without_an_application(version):
 # --- its client ----------------------------------------------------------------------------------
 
 
-async def test_its_client_wraps_its_arguments():
-    """Values go as dynamic, and come to its own server as they are."""
+async def test_fake_orbit_rs_client_wraps_arguments_as_dynamic_values():
     async with OrbitRsNode() as node, Channel(node.target) as channel, OrbitRsClient(channel) as client:
         assert await client.invoke("Counter", "one", "echo", 5) == [{"value": 5, "type_name": "dynamic"}]
         [asked] = node.connection.received
@@ -147,8 +151,7 @@ class Confused(ConnectionServiceBase):
                 await stream.send_message(MessageProto(asked.message_id, content=value))
 
 
-async def test_its_client_ignores_an_error_proto():
-    """It waits on for an answer under its number, as long as it has patience."""
+async def test_fake_orbit_rs_client_ignores_error_protos_and_unknown_ids():
     async with Server([Confused(late=True)]) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target) as channel, OrbitRsClient(channel) as client:
@@ -156,8 +159,7 @@ async def test_its_client_ignores_an_error_proto():
             assert [message.message_id for message in client.ignored] == [1, 91]
 
 
-async def test_its_client_waits_out_its_patience():
-    """Without an answer that it knows there is a timeout."""
+async def test_fake_orbit_rs_client_times_out_without_a_matching_response():
     async with Server([Confused(late=False)]) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target) as channel, OrbitRsClient(channel) as client:
@@ -170,8 +172,7 @@ async def test_its_client_waits_out_its_patience():
 
 
 @VERSIONS
-async def test_its_raft_has_two_calls(version):
-    """It votes and acknowledges in plain fields under its own name, takes a pre-vote for a vote, and refuses others."""
+async def test_fake_orbit_rs_raft_serves_only_request_vote_and_append_entries(version):
     async with OrbitRsNode(version) as node, Channel(node.target) as channel:
         stub = RaftConsensusStub(channel)
         vote = await stub.request_vote(VoteRequestProto(term=2, candidate_id="a", pre_vote=True, context=9), timeout=10)
@@ -189,8 +190,7 @@ async def test_its_raft_has_two_calls(version):
         assert caught.value.status is Status.UNIMPLEMENTED
 
 
-async def test_its_raft_elects_among_its_own():
-    """Two of them on the wire have a leader, and its heartbeats bring no entries."""
+async def test_two_fake_orbit_rs_nodes_elect_a_leader_over_grpc():
     async with OrbitRsNode(name="a") as one, OrbitRsNode(name="b") as other:
         nodes = (one, other)
         for node, peer in (nodes, nodes[::-1]):
@@ -205,3 +205,133 @@ async def test_its_raft_elects_among_its_own():
                     await anyio.sleep(0.005)
             tasks.cancel_scope.cancel()
         assert one.consensus.commands == other.consensus.commands == []
+
+
+def node(**options):
+    """Return a node ``o`` of three."""
+    return OrbitRsRaft("o", ["a", "b"], random=Random(1), election=(10, 20), heartbeat=3, **options)
+
+
+def vote(term, candidate="a", **fields):
+    """A candidate asks."""
+    return VoteRequest(term, candidate, "o", 0, 0, **fields)
+
+
+def heartbeat(term, leader="a", **fields):
+    """A leader calls."""
+    return AppendEntriesRequest(term, leader, "o", **{"prev_log_index": 0, "prev_log_term": 0, **fields})
+
+
+def granted(raft, message, now=0):
+    """Step a request for a vote, and return whether it is given."""
+    [answer] = raft.step(message, now)
+    assert answer.term == raft.term
+    return answer.granted
+
+
+def test_fake_orbit_rs_acknowledges_any_append_and_stores_nothing():
+    raft = node()
+    entries = (Entry(1, 51, b"x"),)
+    [answer] = raft.step(heartbeat(1, prev_log_index=50, prev_log_term=1, entries=entries, leader_commit=51), 0)
+    assert answer == AppendEntriesResponse(1, "o", "a", success=True, last_log_index=0)
+
+
+def test_fake_orbit_rs_votes_twice_in_a_term_after_a_heartbeat():
+    raft = node()
+    assert granted(raft, vote(5, "a"))
+    assert granted(raft, vote(5, "a"))
+    assert not granted(raft, vote(5, "b"))
+    raft.step(heartbeat(5, "a"), 0)
+    assert granted(raft, vote(5, "b"))
+
+
+def test_fake_orbit_rs_that_has_voted_denies_the_first_request_of_a_new_term():
+    raft = node()
+    assert granted(raft, vote(5, "a"))
+    assert not granted(raft, vote(6, "b"))
+    assert granted(raft, vote(6, "b"))
+
+
+def test_fake_orbit_rs_does_not_reset_its_election_timer_on_voting():
+    raft = node()
+    due = raft.due
+    assert granted(raft, vote(1), now=9)
+    assert raft.due == due
+    raft.step(heartbeat(1), 9)
+    assert 9 + 10 <= raft.due <= 9 + 20
+
+
+def test_fake_orbit_rs_treats_a_pre_vote_as_a_real_vote():
+    raft = node()
+    assert granted(raft, vote(3, "a", pre_vote=True))
+    assert raft.term == 3
+    assert not granted(raft, vote(3, "b"))
+
+
+def test_fake_orbit_rs_rejects_requests_of_a_stale_term():
+    raft = node()
+    raft.step(heartbeat(5), 0)
+    due = raft.due
+    assert not granted(raft, vote(4))
+    [answer] = raft.step(heartbeat(4), 5)
+    assert (answer.success, answer.term, raft.due) == (False, 5, due)
+
+
+def test_elected_fake_orbit_rs_sends_only_empty_heartbeats():
+    raft = node()
+    assert raft.tick(raft.due - 1) == []
+    now = raft.due
+    assert raft.tick(now) == [VoteRequest(1, "o", peer, 0, 0, keeps_log=False) for peer in "ab"]
+    assert raft.step(VoteResponse(1, "b", "o", granted=False), now) == []
+    beats = [AppendEntriesRequest(1, "o", peer, 0, 0) for peer in "ab"]
+    assert raft.step(VoteResponse(1, "a", "o", granted=True), now) == beats
+    assert (raft.role, raft.leader, raft.due) == (Role.LEADER, "o", now + 3)
+    assert raft.tick(now + 3) == beats
+    assert raft.step(AppendEntriesResponse(1, "a", "o", success=True, last_log_index=7), now + 3) == []
+
+
+@pytest.mark.parametrize(
+    "message",
+    [heartbeat(9), vote(9), VoteResponse(9, "a", "o", granted=False), AppendEntriesResponse(9, "a", "o", False)],
+)
+def test_fake_orbit_rs_leader_steps_down_on_a_higher_term(message):
+    raft = node()
+    raft.tick(raft.due)
+    raft.step(VoteResponse(1, "a", "o", granted=True), raft.due)
+    assert raft.role is Role.LEADER
+    raft.step(message, raft.due)
+    assert (raft.role, raft.term) == (Role.FOLLOWER, 9)
+
+
+def test_fake_orbit_rs_ignores_timeout_now():
+    raft = node()
+    assert raft.step(TimeoutNow(3, "a", "o"), 0) == []
+    assert raft.term == 0
+
+
+MESSAGES = st.one_of(
+    st.builds(vote, st.integers(0, 6), st.sampled_from("ab")),
+    st.builds(heartbeat, st.integers(0, 6), st.sampled_from("ab")),
+    st.builds(VoteResponse, st.integers(0, 6), st.sampled_from("ab"), st.just("o"), st.booleans()),
+    st.builds(AppendEntriesResponse, st.integers(0, 6), st.sampled_from("ab"), st.just("o"), st.booleans()),
+    st.floats(0, 30),
+)
+
+
+@pytest.mark.slow
+@given(st.lists(MESSAGES, max_size=40))
+def test_fake_orbit_rs_never_lowers_its_term_and_responds_once_per_request(events):
+    raft, now = node(), 0.0
+    for event in events:
+        before = raft.term
+        if isinstance(event, float):
+            now += event
+            sent = raft.tick(now)
+            assert raft.due > now
+        else:
+            sent = raft.step(event, now)
+        assert raft.term >= before
+        if isinstance(event, VoteRequest | AppendEntriesRequest):
+            [answer] = sent
+            assert (answer.target, answer.term) == (event.sender, raft.term)
+        assert not any(message.entries for message in sent if isinstance(message, AppendEntriesRequest))

@@ -35,8 +35,7 @@ async def mixed(ours, theirs, version, config=CONFIG):
 
 
 @VERSIONS
-async def test_two_of_ours_and_one_of_theirs_make_progress(version, caplog):
-    """What our two keep is committed; the third gets the entries in words that it knows."""
+async def test_two_native_nodes_commit_with_one_orbit_rs_member(version, caplog):
     async with mixed("ab", "x", version) as (cluster, [peer]):
         leader = await cluster.leader()
         await leader.kv.put("k", 1)
@@ -49,8 +48,7 @@ async def test_two_of_ours_and_one_of_theirs_make_progress(version, caplog):
 
 @VERSIONS
 @pytest.mark.parametrize("theirs", ["x", "xy"])
-async def test_without_a_majority_that_keeps_a_log_nothing_is_committed(theirs, version, caplog):
-    """One of ours, and those that only say so: the caller is told, and nothing is applied."""
+async def test_nothing_commits_without_a_majority_that_persists_a_log(theirs, version, caplog):
     async with mixed("a", theirs, version) as (cluster, _):
         node = cluster["a"]
         stand(node.consensus)
@@ -68,8 +66,7 @@ async def test_without_a_majority_that_keeps_a_log_nothing_is_committed(theirs, 
 
 
 @VERSIONS
-async def test_a_node_of_theirs_stays_a_learner(version):
-    """Its vote would not count, so it gets none; the caller is told why."""
+async def test_orbit_rs_node_cannot_be_promoted_from_learner_to_voter(version):
     async with mixed("a", "", version) as (cluster, _), OrbitRsNode(version, "x") as peer:
         leader = await cluster.leader()
         with pytest.raises(ProposalDropped, match="default:x persists no log"):
@@ -81,8 +78,7 @@ async def test_a_node_of_theirs_stays_a_learner(version):
 
 @pytest.mark.slow
 @VERSIONS
-async def test_a_candidate_of_theirs_gets_no_vote(version):
-    """It stands again and again, and never leads."""
+async def test_orbit_rs_candidate_is_never_elected(version):
     async with mixed("a", "x", version) as (cluster, [peer]):
         node = cluster["a"]
         peer.consensus.raft.peers = ("default:a",)
@@ -96,8 +92,7 @@ async def test_a_candidate_of_theirs_gets_no_vote(version):
 
 
 @VERSIONS
-async def test_a_trusted_leader_of_theirs_is_followed_to_no_effect(version):
-    """A node of theirs that is elected is named as the leader, and a proposal to ours says so."""
+async def test_trusted_orbit_rs_leader_is_followed_and_proposals_get_not_leader(version):
     async with mixed("a", "x", version, replace(CONFIG, trusted=[NodeId("x")])) as (cluster, [peer]):
         node = cluster["a"]
         peer.consensus.raft.peers = ("default:a",)
@@ -111,7 +106,7 @@ async def test_a_trusted_leader_of_theirs_is_followed_to_no_effect(version):
         assert node.store.values == {}
 
 
-async def test_proposal_is_dropped_while_a_node_of_theirs_leads(caplog):
+async def test_proposal_is_dropped_while_an_untrusted_orbit_rs_node_leads(caplog):
     async with running("") as cluster:
         node = await cluster.start("a", "axy")
         async with Channel(node.address) as channel:
@@ -122,7 +117,7 @@ async def test_proposal_is_dropped_while_a_node_of_theirs_leads(caplog):
         assert "persist no log: default:x" in caplog.text
 
 
-async def test_transport_with_only_the_three_calls_is_rejected():
+async def test_raft_transport_without_run_and_send_is_rejected():
     class Trait:
         async def send_vote_request(self, target, request): ...
         async def send_append_entries(self, target, request): ...
@@ -133,7 +128,7 @@ async def test_transport_with_only_the_three_calls_is_rejected():
             await consensus.start(Trait())
 
 
-async def test_our_nodes_elect_and_commit_over_the_two_unary_calls(monkeypatch):
+async def test_nodes_elect_and_commit_over_unary_rpcs_without_the_exchange_stream(monkeypatch):
     """The election starts with a pre-vote, as it does after a timeout."""
     monkeypatch.setattr(RaftService, "exchange", RaftConsensusBase.exchange)
     async with running("abc") as cluster:

@@ -28,33 +28,28 @@ def committed(seed, doubles, nodes=3, *, trusted=()):
 
 
 @pytest.mark.slow
-def test_two_of_ours_and_one_of_theirs_lose_nothing():
-    """Every property holds after every turn, whatever crashes, stands still and is cut off; and they make progress."""
+def test_three_node_cluster_with_one_orbit_rs_member_loses_no_commit():
     assert sum(committed(seed, "c") for seed in range(1, 5)) > 100
 
 
 @pytest.mark.slow
-def test_what_would_be_lost_is_found():
-    """The same clusters lose what is acknowledged as soon as the word of their node is taken for a promise."""
+def test_simulation_detects_lost_commits_when_an_orbit_rs_node_is_trusted():
     with pytest.raises(Broken, match="is only durable on"):
         for seed in range(1, 20):
             committed(seed, "c", trusted="c")
 
 
 @pytest.mark.slow
-def test_three_of_ours_and_two_of_theirs_lose_nothing():
-    """All three of ours are needed, and are enough."""
+def test_five_node_cluster_with_two_orbit_rs_members_loses_no_commit():
     assert sum(committed(seed, "de", nodes=5) for seed in (1, 2)) > 20
 
 
 @pytest.mark.slow
-def test_one_of_ours_and_two_of_theirs_commit_nothing():
-    """A majority keeps no log, so nothing is acknowledged to anybody."""
+def test_cluster_with_an_orbit_rs_majority_commits_nothing():
     assert [committed(seed, "bc") for seed in (1, 2)] == [0, 0]
 
 
-def test_a_vote_that_is_given_twice_makes_no_second_leader():
-    """Our two are cut off from each other, and the third has forgotten the first when the second asks."""
+def test_double_vote_by_an_orbit_rs_node_elects_no_second_leader():
     net = Net(3)
     net.nodes["c"] = OrbitRsMember("c", ["a", "b"], seed=1)
     net.cut = {("a", "b"), ("b", "a")}

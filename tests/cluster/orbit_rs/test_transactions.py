@@ -59,8 +59,7 @@ def balances(a, b):
     return a.state(account("a"))["balance"], b.state(account("b"))["balance"], b.state(account("b", 2))["balance"]
 
 
-async def test_it_commits_what_all_vote_for():
-    """Each actor gets its own operations; votes and acknowledgements come to it as messages of their own."""
+async def test_orbit_rs_coordinator_commits_when_all_participants_vote_yes():
     async with market() as (coordinator, a, b):
         committed, _ = await coordinator.run(TRANSFER)
         assert committed, coordinator.refused
@@ -70,8 +69,7 @@ async def test_it_commits_what_all_vote_for():
         assert coordinator.refused == []
 
 
-async def test_it_aborts_what_one_votes_against():
-    """A NO of one, and nothing changes for anybody."""
+async def test_orbit_rs_coordinator_aborts_when_one_participant_votes_no():
     async with market() as (coordinator, a, b):
         committed, identity = await coordinator.run([("Account-a", "1", "debit", {"amount": 130}), *TRANSFER[1:]])
         assert not committed
@@ -80,8 +78,7 @@ async def test_it_aborts_what_one_votes_against():
         assert balances(a, b) == (100, 100, 100)
 
 
-async def test_it_takes_a_question_and_never_answers():
-    """A participant that asks it gets a response, and no more: the transaction stays in doubt."""
+async def test_participant_applies_nothing_while_orbit_rs_ignores_its_status_query():
     async with market() as (coordinator, a, b):
         identity = coordinator.begin()
         await coordinator.prepare(identity, TRANSFER)
@@ -90,8 +87,7 @@ async def test_it_takes_a_question_and_never_answers():
         assert balances(a, b) == (100, 100, 100)
 
 
-async def test_its_question_is_answered():
-    """The coordinator is in the id of the transaction: a StatusResponse goes to it."""
+async def test_participant_responds_to_a_status_query_from_orbit_rs():
     async with market() as (coordinator, _, _):
         identity = coordinator.begin()
         await coordinator.prepare(identity, TRANSFER)
@@ -104,8 +100,7 @@ async def test_its_question_is_answered():
 
 
 @pytest.mark.slow
-async def test_prepare_is_answered_whether_or_not_the_vote_arrives():
-    """A participant that cannot reach the coordinator has taken the message all the same."""
+async def test_prepare_succeeds_even_if_the_vote_cannot_be_delivered():
     async with OrbitRsNode(participants={}) as there, bank("a", AWAY) as a:
         there.coordinator.addresses["Account-a"] = a.target
         await there.coordinator.prepare(there.coordinator.begin(), TRANSFER[:1])
@@ -113,8 +108,7 @@ async def test_prepare_is_answered_whether_or_not_the_vote_arrives():
 
 
 @pytest.mark.parametrize(("commit", "balance"), [(True, 70), (False, 100)])
-async def test_an_operator_ends_what_its_coordinator_leaves_open(commit, balance, caplog, tmp_path):
-    """It takes the question and does not answer it; what the operator says is done, logged, and kept over a restart."""
+async def test_operator_resolution_of_an_orbit_rs_transaction_survives_a_restart(commit, balance, caplog, tmp_path):
     async with OrbitRsNode(participants={}) as there:
         async with bank("a", there, directory=tmp_path) as a:
             there.coordinator.addresses["Account-a"] = a.target
@@ -131,8 +125,7 @@ async def test_an_operator_ends_what_its_coordinator_leaves_open(commit, balance
 
 
 @pytest.mark.slow
-async def test_an_operator_ends_what_a_coordinator_that_is_gone_has_left():
-    """Nobody is there to be asked."""
+async def test_operator_can_resolve_a_transaction_whose_coordinator_is_unreachable():
     async with OrbitRsNode(participants={}) as there, bank("a", AWAY) as a:
         there.coordinator.addresses["Account-a"] = a.target
         await there.coordinator.prepare(there.coordinator.begin(), TRANSFER[:1])
@@ -141,8 +134,7 @@ async def test_an_operator_ends_what_a_coordinator_that_is_gone_has_left():
         assert a.state(account("a"))["balance"] == 70
 
 
-async def test_an_operator_is_refused_while_the_coordinator_answers():
-    """What it says is done: it knows no such transaction, which is an abort."""
+async def test_operator_cannot_override_the_decision_of_a_reachable_coordinator():
     async with bank("b") as coordinator, bank("a", Ours("b", coordinator.target)) as a:
         identity = TransactionId.generate(NodeId("b"))
         operation = TransactionOperation("1", account("a"), "debit", {"amount": 30})

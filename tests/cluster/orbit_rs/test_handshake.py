@@ -1,4 +1,4 @@
-"""Peers that do not say who they are: asked and not waited for twice, required to, or not asked."""
+"""Peers without the link handshake, and the argument format of Orbit-RS."""
 
 import json
 from functools import partial
@@ -57,8 +57,7 @@ def asked(peer):
 
 
 @pytest.mark.anyio
-async def test_what_was_learnt_is_remembered():
-    """The next stream to the same address does not wait again, and asks all the same; one to another address waits."""
+async def test_second_link_to_a_peer_without_handshake_support_does_not_wait():
     strangers = Strangers()
     invocation = Invocation(REFERENCE, "add", "[1]")
     async with OrbitRsNode() as peer:
@@ -72,8 +71,7 @@ async def test_what_was_learnt_is_remembered():
         assert asked(peer) == (2, 2)
 
 
-def test_what_is_remembered_is_bounded():
-    """The oldest are forgotten, and those that have said who they are."""
+def test_cache_of_peers_without_handshake_support_is_bounded():
     strangers = Strangers()
     for number in range(5_000):
         strangers.note(PEER, f"host:{number}", strange=True)
@@ -84,8 +82,7 @@ def test_what_is_remembered_is_bounded():
 
 
 @pytest.mark.anyio
-async def test_the_old_version_is_not_waited_for():
-    """The question that comes back is an answer; whatever may run twice is not tried again and again either."""
+async def test_echoed_handshake_fails_the_call_without_waiting_or_retrying():
     async with OrbitRsNode("old") as peer, node_with(peer, greeting_wait=FOREVER) as node:
         with pytest.raises(OrbitError, match="does not host actors"):
             await node.ref("Ledger", "one", idempotent=["add"]).invoke("add", 1)
@@ -95,8 +92,7 @@ async def test_the_old_version_is_not_waited_for():
 @pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("version", ["old", "new"])
-async def test_a_node_that_must_say_who_it_is_and_does_not_gets_nothing(version):
-    """Required: of all nodes, or of this one alone."""
+async def test_peer_that_omits_a_required_handshake_receives_no_invocation(version):
     said = []
 
     async def ask(node, timeout):
@@ -113,16 +109,15 @@ async def test_a_node_that_must_say_who_it_is_and_does_not_gets_nothing(version)
 
 
 @pytest.mark.anyio
-async def test_a_node_that_is_not_asked():
-    """Skipped: nothing is sent but the invocation."""
+async def test_link_with_a_skipped_handshake_sends_only_the_invocation():
     async with OrbitRsNode() as peer, node_with(peer, greetings={PEER: "skipped"}) as node:
         assert await node.ref("Ledger", "one").invoke("add", 1) == 1
         assert asked(peer) == (0, 1)
 
 
 @pytest.mark.anyio
-async def test_our_own_nodes_are_waited_for_however_long_they_take():
-    """A node of ours says in its headers that it will introduce itself: it is never taken for a stranger."""
+async def test_native_peer_is_awaited_beyond_the_handshake_wait():
+    """Its response headers announce that it supports the handshake."""
     settings = LinkSettings(timeout=10.0, greeting_wait=1e-9, backoff=FAST.backoff)
     async with cluster("n1", "c1", settings=settings) as ([node, caller], _):
         assert await caller.ref("Ledger", "a").invoke("add", amount=2) == 2
@@ -130,8 +125,7 @@ async def test_our_own_nodes_are_waited_for_however_long_they_take():
 
 
 @pytest.mark.anyio
-async def test_named_arguments_without_a_known_order_are_refused():
-    """A bare reference does not know the method; nothing is sent."""
+async def test_keyword_arguments_to_orbit_rs_are_rejected_without_a_proxy():
     async with OrbitRsNode() as peer, node_with(peer, greeting_wait=0.01) as node:
         with pytest.raises(ConfigurationError, match="use a proxy"):
             await node.ref("Ledger", "one").invoke("add", amount=1)
@@ -140,8 +134,7 @@ async def test_named_arguments_without_a_known_order_are_refused():
 
 
 @pytest.mark.anyio
-async def test_another_nodes_name_in_a_strangers_message_is_this_node():
-    """Whoever says no name means the node that it called; the actor is found by its owner all the same."""
+async def test_orbit_rs_client_reaches_actors_on_every_node_through_one_node():
     async with cluster("n1", "n2") as (nodes, wires):
         async with Channel("n1:1", connector=lambda: wires.connect("n1:1")) as channel:
             async with OrbitRsClient(channel, patience=HANG) as client:
@@ -151,8 +144,7 @@ async def test_another_nodes_name_in_a_strangers_message_is_this_node():
 
 
 @pytest.mark.anyio
-async def test_a_peer_that_has_said_who_it_is_gets_error_protos():
-    """Before it has, what is no message at all is answered by an ``invocation_response_error`` too."""
+async def test_peer_gets_error_protos_only_after_it_has_identified_itself():
     async with cluster("n1") as (_, wires), Channel("n1:1", connector=lambda: wires.connect("n1:1")) as channel:
         async with ConnectionServiceStub(channel).open_stream() as stream:
             kinds = []
@@ -167,8 +159,8 @@ async def test_a_peer_that_has_said_who_it_is_gets_error_protos():
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_large_invocations_are_held_back():
-    """A client that does not say who it is takes a refusal for the end: what has no room yet is not read."""
+async def test_large_calls_from_an_anonymous_client_get_backpressure_not_rejection():
+    """An Orbit-RS client does not retry a rejected call."""
     questions = [invocation(number, str(number), "add", f'[{number}, "{"x" * 1_000_000}"]') for number in range(40)]
     async with cluster("n1") as ([node], wires), outsider(wires, node) as stub:
         answers = await answers_to(stub, *questions)
@@ -180,8 +172,7 @@ VALUES = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), st.
 
 @pytest.mark.slow
 @given(st.lists(VALUES))
-def test_wrapped_arguments_come_out_as_they_went_in(values):
-    """Of whatever values."""
+def test_orbit_rs_dynamic_arguments_unwrap_to_their_original_values(values):
     assert json.loads(unwrapped(Invocation(REFERENCE, "m", dynamic(values))).arguments) == values
 
 
@@ -199,8 +190,7 @@ def test_wrapped_arguments_come_out_as_they_went_in(values):
         "",
     ],
 )
-def test_any_other_shape_stays(arguments):
-    """Only what its client writes is unwrapped."""
+def test_arguments_not_in_the_orbit_rs_dynamic_format_stay_unchanged(arguments):
     assert unwrapped(Invocation(REFERENCE, "m", arguments)).arguments == arguments
 
 
@@ -241,8 +231,7 @@ class Caught:
         ("odd", {"a": 1, "c": 2}, "Ledger/a.odd"),
     ],
 )
-async def test_the_order_is_that_of_the_method(method, named, expected):
-    """Defaults fill what is left out between; what has no order is refused."""
+async def test_keyword_arguments_are_ordered_by_the_method_signature_with_defaults(method, named, expected):
     caught = Caught()
     await getattr(ActorProxy(Shapes, ActorRef(caught, REFERENCE)), method)(**named)
     assert json.loads(caught.invocation.arguments) == named
@@ -256,7 +245,6 @@ async def test_the_order_is_that_of_the_method(method, named, expected):
 @pytest.mark.parametrize(
     "settings", [{"greeting": "no"}, {"greetings": {PEER: "no"}}, {"greetings": []}, {"greeting_wait": 0}]
 )
-def test_settings_are_checked(settings):
-    """Another word, and no time."""
+def test_invalid_link_handshake_settings_are_rejected(settings):
     with pytest.raises(ConfigurationError, match="greeting"):
         LinkSettings(**settings)

@@ -1,4 +1,4 @@
-"""The names of Orbit-RS: those of its requests, and those that our own objects answer to."""
+"""The Orbit-RS names and signatures that this library accepts."""
 
 import re
 from pathlib import Path
@@ -31,8 +31,7 @@ NUMBERS = st.integers(0, (1 << 64) - 1)
 NODES = st.sampled_from([NODE, NodeId("n2", "other"), "default:n3", "n4"])
 
 
-def test_actors_are_named_by_keyword():
-    """Keys hold a ``key``, and an operation has the field names of the wire."""
+def test_keys_and_operations_accept_the_orbit_rs_keyword_names():
     assert (StringKey(key="a"), Int32Key(key=1), Int64Key(key=2)) == (StringKey("a"), Int32Key(1), Int64Key(2))
     target = AddressableReference(addressable_type="BankAccount", key=StringKey(key="account-123"))
     operation = TransactionOperation(
@@ -46,14 +45,12 @@ def test_actors_are_named_by_keyword():
     assert (operation.operation_data["amount"], operation.compensation_data["action"]) == (100, "credit")
 
 
-def test_new_transactions():
-    """``TransactionId.new`` names the coordinator, and no two are the same."""
+def test_transaction_id_new_is_unique_and_names_the_coordinator():
     one, other = TransactionId.new(NODE), TransactionId.new(NODE)
     assert (one.coordinator, one != other) == (NODE, True)
 
 
-def test_messages_of_transactions():
-    """``convert_message_to_proto`` does what the converter does."""
+def test_convert_message_to_proto_matches_the_transaction_converter():
     message = Commit(TransactionId.new(NODE))
     proto = orbit_rs.convert_message_to_proto(message)
     assert proto == TransactionMessageConverter.to_proto(message)
@@ -62,8 +59,7 @@ def test_messages_of_transactions():
 
 @pytest.mark.slow
 @given(NUMBERS, NODES, NUMBERS, NUMBERS)
-def test_a_vote_request(term, candidate, index, last_term):
-    """What Orbit-RS's form sends is what ours sends, whether the candidate is an id or its text."""
+def test_orbit_rs_style_vote_request_encodes_like_the_native_one(term, candidate, index, last_term):
     request = orbit_rs.VoteRequest(term=term, candidate_id=candidate, last_log_index=index, last_log_term=last_term)
     ours = messages.VoteRequest(term, str(candidate), "", index, last_term)
     assert isinstance(request, messages.VoteRequest)
@@ -74,8 +70,7 @@ def test_a_vote_request(term, candidate, index, last_term):
 
 @pytest.mark.slow
 @given(NUMBERS, NODES, st.integers(0, 99), NUMBERS, st.lists(st.binary(max_size=9), max_size=3), NUMBERS)
-def test_an_append(term, leader, index, prev_term, commands, commit):
-    """Likewise, with entries in any iterable."""
+def test_orbit_rs_style_append_request_encodes_like_the_native_one(term, leader, index, prev_term, commands, commit):
     entries = [Entry(term, index + place, command) for place, command in enumerate(commands, 1)]
     request = orbit_rs.AppendEntriesRequest(
         term=term,
@@ -91,8 +86,7 @@ def test_an_append(term, leader, index, prev_term, commands, commit):
     assert request.leader_id == str(leader)
 
 
-async def test_the_calls_of_orbit_rs():
-    """A vote and a heartbeat in Orbit-RS's words; an address is changed with or without waiting for it."""
+async def test_transport_sends_orbit_rs_style_votes_and_heartbeats():
     async with anyio.create_task_group() as tasks, RaftConsensus(NODE, [NODE]) as consensus:
         await consensus.start(GrpcRaftTransport(NODE, {}))
         await consensus.wait_leader()
@@ -113,21 +107,19 @@ async def test_the_calls_of_orbit_rs():
         tasks.cancel_scope.cancel()
 
 
-async def test_a_malformed_address_is_refused_at_once():
-    """By the call, before anybody awaits it; and what is done needs no turn of the event loop."""
+async def test_update_node_address_validates_and_applies_without_being_awaited():
     transport = GrpcRaftTransport(NODE, {})
     with pytest.raises(ConfigurationError):
         transport.update_node_address(NODE, "nowhere:none")
     done = transport.update_node_address(NODE, "127.0.0.1:1")
-    assert repr(done) == "<Done>"
+    assert "Done" in repr(done)
     with anyio.CancelScope() as scope:
         scope.cancel()
         assert await done is None
     assert "default:n1" in repr(transport)
 
 
-async def test_background_tasks():
-    """``start_background_tasks`` may stand in the block, again and again; outside nobody would end them."""
+async def test_start_background_tasks_is_idempotent_and_needs_an_open_sender():
     sender = GrpcTransactionMessageSender(NODE, StaticNodeResolver([]))
     with pytest.raises(ConfigurationError, match="async with"):
         await sender.start_background_tasks()
@@ -138,8 +130,7 @@ async def test_background_tasks():
         await sender.start_background_tasks()
 
 
-async def test_background_tasks_of_a_shared_pool():
-    """They are the pool's, and run while it is open."""
+async def test_start_background_tasks_needs_the_shared_pool_to_be_open():
     pool = ConnectionPool()
     sender = GrpcTransactionMessageSender(NODE, StaticNodeResolver([]), pool=pool)
     async with sender:
@@ -149,8 +140,7 @@ async def test_background_tasks_of_a_shared_pool():
             await sender.start_background_tasks()
 
 
-def test_what_is_gathered_is_the_same():
-    """But for the two requests, every class of the module is the library's own."""
+def test_orbit_rs_module_defines_only_two_classes_and_reexports_the_rest():
     own = [name for name in orbit_rs.__all__ if getattr(getattr(orbit_rs, name), "__module__", "") == orbit_rs.__name__]
     assert own == ["AppendEntriesRequest", "VoteRequest"]
 
