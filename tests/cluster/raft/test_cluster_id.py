@@ -53,7 +53,7 @@ def test_empty_majority_waits_for_the_slower_survivor_and_gets_its_log(config):
     assert [node.applied for node in net.nodes.values()] == [[b"precious"]] * 3
 
 
-def test_node_that_has_seen_a_log_neither_founds_nor_votes_after_the_survivor_is_gone():
+def test_empty_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
     net = survivor_and_two_empty_nodes()
     pre_vote(net, "b", "a")
     net.isolate("a")
@@ -168,7 +168,7 @@ async def test_cluster_id_that_was_never_committed_is_replaced(others, own, secu
 
 @pytest.mark.anyio
 @pytest.mark.slow
-async def test_empty_nodes_learn_of_the_survivor_over_grpc(caplog):
+async def test_empty_nodes_join_the_surviving_member_instead_of_bootstrapping(caplog):
     async with running("") as cluster:
         survivor = await cluster.start("a", "abc", storage=stored(FOUNDED, None))
         empty = [(await cluster.start(name, "abc")).consensus for name in "bc"]

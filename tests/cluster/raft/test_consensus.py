@@ -55,8 +55,7 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 
-async def test_what_is_proposed_is_applied_on_every_node():
-    """propose returns the index and what the state machine returned; all nodes come to the same state."""
+async def test_proposed_commands_are_applied_on_every_node():
     async with running() as cluster:
         leader = await cluster.leader()
         assert await leader.kv.put("x", 1) > 1
@@ -73,8 +72,7 @@ async def test_what_is_proposed_is_applied_on_every_node():
         assert "leader of term" in repr(leader.consensus)
 
 
-async def test_a_follower_refuses_with_the_leaders_name():
-    """NotLeader names the leader, for proposals, reads, transfers and members."""
+async def test_follower_raises_not_leader_naming_the_leader():
     async with running() as cluster:
         leader = await cluster.leader()
         follower = next(m for m in cluster if m is not leader)
@@ -90,8 +88,7 @@ async def test_a_follower_refuses_with_the_leaders_name():
             assert caught.value.leader == str(leader.consensus.node_id)
 
 
-async def test_many_proposals_share_the_disk(tmp_path):
-    """With durable storage, proposals that come together share a sync, and are there after a restart."""
+async def test_concurrent_proposals_share_fsyncs_and_survive_a_restart(tmp_path):
     storage = DurableStorage(tmp_path)
     async with running("a", storage=storage) as cluster:
         leader = await cluster.leader()
@@ -105,8 +102,7 @@ async def test_many_proposals_share_the_disk(tmp_path):
         assert len(leader.store.values) == 200
 
 
-async def test_the_log_is_compacted_and_a_new_node_gets_a_snapshot():
-    """After snapshot_threshold entries; a node that comes later is sent the snapshot, in pieces."""
+async def test_node_added_after_log_compaction_catches_up_from_a_snapshot():
     config = replace(CONFIG, snapshot_threshold=20)
     async with running("ab", config=config) as cluster:
         leader = await cluster.leader()
@@ -129,8 +125,7 @@ async def test_the_log_is_compacted_and_a_new_node_gets_a_snapshot():
         ("d", "d:1", "node_id is 'd'; it must be a NodeId"),
     ],
 )
-async def test_a_member_that_nobody_could_reach(node_id, address, text):
-    """It is refused before it is in the log, from where all members would have it."""
+async def test_add_node_rejects_an_invalid_id_or_address_before_proposing(node_id, address, text):
     async with running("a") as cluster:
         leader = await cluster.leader()
         for join in (leader.consensus.add_node, lambda *given: leader.consensus.propose(NodeJoin(*given))):
@@ -140,8 +135,7 @@ async def test_a_member_that_nobody_could_reach(node_id, address, text):
 
 
 @pytest.mark.slow
-async def test_members_come_and_go():
-    """NodeJoin and NodeLeave change the members; a leader that removes itself is followed by another."""
+async def test_cluster_keeps_committing_after_a_join_and_removal_of_its_leader():
     async with running("abc") as cluster:
         leader = await cluster.leader()
         joiner = await cluster.start("d")
@@ -160,8 +154,7 @@ async def test_members_come_and_go():
         await other.kv.put("x", 1)
 
 
-async def test_leadership_is_handed_over():
-    """transfer_leadership returns when this node follows."""
+async def test_transfer_leadership_makes_the_leader_step_down():
     async with running() as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -191,8 +184,7 @@ class Listener(RaftEventHandler):
         self.told.append(("term", term))
 
 
-async def test_events_are_told_in_order():
-    """Terms, then leaders; an exception of a handler goes no further."""
+async def test_raft_events_arrive_in_order_even_if_the_handler_raises():
     listener = Listener()
     async with running("a", handlers=[listener, RaftEventHandler()]) as cluster:
         leader = await cluster.leader()
@@ -216,8 +208,7 @@ class Failing(MemoryStorage):
         super().persist(hard_state, snapshot, entries)
 
 
-async def test_a_node_whose_disk_fails_stops_and_says_so():
-    """What waits and what comes later fails; nothing is acknowledged."""
+async def test_disk_failure_stops_the_raft_node_and_fails_its_proposals():
     storage = Failing()
     async with running("a", storage=storage) as cluster:
         node = await cluster.leader()
@@ -236,9 +227,7 @@ async def test_a_node_whose_disk_fails_stops_and_says_so():
             assert caught.value.status is Status.UNAVAILABLE
 
 
-async def test_what_a_state_machine_raises_is_the_proposers():
-    """And the node goes on."""
-
+async def test_state_machine_exception_reaches_the_proposer_and_the_node_continues():
     class Picky(KeyValueStore):
         def apply(self, index, command):
             if command == UserCommand("bad"):
@@ -256,8 +245,7 @@ async def test_what_a_state_machine_raises_is_the_proposers():
         assert (await consensus.propose(UserCommand("good"))).result is None
 
 
-async def test_a_proposal_without_a_majority_has_no_known_outcome():
-    """It ends by its time."""
+async def test_proposal_without_a_quorum_times_out_with_outcome_unknown():
     async with running("ab") as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -267,8 +255,7 @@ async def test_a_proposal_without_a_majority_has_no_known_outcome():
             await leader.consensus.propose(UserCommand("x"), timeout=0.05)
 
 
-async def test_wrong_uses_are_told():
-    """Before anything begins."""
+async def test_raft_misuse_and_invalid_settings_raise_configuration_error():
     node = NodeId("a")
     with pytest.raises(ConfigurationError, match="not in cluster_nodes"):
         RaftConsensus(node, [NodeId("b")])
@@ -324,8 +311,7 @@ class OldPeer(RaftConsensusBase):
         )
 
 
-async def test_a_cluster_works_with_peers_that_only_have_the_two_calls():
-    """Two of three are old, and trusted: they elect us without pre-vote, and hold what is committed."""
+async def test_leader_commits_with_trusted_legacy_peers_over_unary_rpcs():
     async with AsyncExitStack() as stack:
         addresses, peers = {}, []
         for name in "bc":
@@ -348,8 +334,7 @@ async def test_a_cluster_works_with_peers_that_only_have_the_two_calls():
         )
 
 
-async def test_an_old_peer_can_lead_us():
-    """It is trusted; its calls have no fields of ours, and are answered; entries are stored, timestamps included."""
+async def test_node_follows_a_trusted_legacy_leader_and_applies_its_entries():
     async with running("a") as cluster:
         node = await cluster.start("z", config=replace(CONFIG, trusted=[NodeId("old")]))
         async with Channel(node.address) as channel:
@@ -373,8 +358,7 @@ async def test_an_old_peer_can_lead_us():
                 assert caught.value.status is Status.INVALID_ARGUMENT
 
 
-async def test_the_calls_of_orbit_rs_can_be_made():
-    """send_vote_request, send_append_entries and broadcast_heartbeat ask and return the answers."""
+async def test_unary_vote_append_and_heartbeat_calls_return_the_peers_responses():
     async with running("abc") as cluster:
         leader = await cluster.leader()
         other = next(m for m in cluster if m is not leader)
@@ -392,8 +376,7 @@ async def test_the_calls_of_orbit_rs_can_be_made():
         assert "default:gone" in repr(transport)
 
 
-async def test_a_node_that_moves_is_found_again():
-    """update_node_address replaces the connection."""
+async def test_update_node_address_reconnects_to_the_moved_peer():
     async with running("ab") as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -408,8 +391,7 @@ async def test_a_node_that_moves_is_found_again():
         await leader.kv.put("x", 2)
 
 
-async def test_malformed_messages_end_their_call():
-    """INVALID_ARGUMENT for what cannot be read; the node goes on."""
+async def test_malformed_raft_message_gets_invalid_argument_and_the_node_continues():
     async with running("a") as cluster:
         node = await cluster.leader()
         async with Channel(node.address) as channel:
@@ -424,3 +406,16 @@ async def test_malformed_messages_end_their_call():
                 await stub.install_snapshot([], timeout=10)
             assert caught.value.status is Status.INVALID_ARGUMENT
         await node.kv.put("x", 1)
+
+
+async def test_empty_node_reports_itself_as_catching_up_until_it_has_the_log():
+    async with running("") as cluster:
+        for name in "ab":
+            await cluster.start(name, "abc")
+        assert cluster["a"].consensus.newcomers == {"default:a"}
+        leader = await cluster.leader()
+        await leader.kv.put("colour", "green")
+        assert not any(member.consensus.newcomers for member in cluster)
+        late = await cluster.start("c", "abc")
+        await until(lambda: not late.consensus.newcomers)
+        assert late.consensus.get_current_term() == leader.consensus.get_current_term()

@@ -1,10 +1,12 @@
 """The core by the sections of the papers: § is Ongaro and Ousterhout (extended version), "thesis" is Ongaro's."""
 
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
 import pytest
 
+from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
 from orbit_net.raft import (
@@ -55,14 +57,14 @@ def alone(entries=(), *, term=None, vote=None, config=CONFIG):
 # --- §5.1, §5.2: terms and elections -------------------------------------------------------------
 
 
-def test_a_node_begins_as_a_follower():
+def test_node_starts_as_a_follower():
     """§5.2: when servers start up, they begin as followers."""
     node = alone(term=3)
     assert (node.core.role, node.core.term, node.core.leader) == (Role.FOLLOWER, 3, None)
     assert "follower of term 3" in repr(node.core)
 
 
-def test_a_follower_that_hears_nothing_asks_and_then_stands():
+def test_election_timeout_starts_a_pre_vote_and_then_an_election():
     """§5.2 and thesis §9.6: it first asks whether it could win, in its next term, and stands when a majority agrees."""
     node = alone()
     for _ in range(20):
@@ -75,7 +77,7 @@ def test_a_follower_that_hears_nothing_asks_and_then_stands():
     assert (node.core.role, node.core.term, node.core.vote) == (Role.CANDIDATE, 1, "a")
 
 
-def test_elections_are_spread():
+def test_election_timeouts_are_randomized_within_their_range():
     """§5.2: election timeouts are chosen randomly from a fixed interval."""
     waits = set()
     for seed in range(40):
@@ -100,7 +102,7 @@ def campaign(node):
             return asked, ticks
 
 
-def test_who_answers_after_the_election_makes_the_next_no_later():
+def test_vote_that_arrives_after_the_election_does_not_extend_the_timeout():
     """§5.6: broadcastTime is that of a majority; one that stood still for long has held up nobody."""
     node = alone(config=PLAIN)
     [to_b, to_c], _ = campaign(node)
@@ -114,8 +116,7 @@ def test_who_answers_after_the_election_makes_the_next_no_later():
 
 
 @pytest.mark.slow
-def test_timeouts_grow_with_the_answers_and_not_for_ever():
-    """A candidate waits longer where answers are slow; after one that took an hour it stands again all the same."""
+def test_election_timeout_grows_with_vote_latency_up_to_a_cap():
     for late, least, most in ((30, 60, 120), (360_000, 200, 400)):
         node = alone(config=PLAIN)
         [to_b, _], _ = campaign(node)
@@ -127,7 +128,7 @@ def test_timeouts_grow_with_the_answers_and_not_for_ever():
         assert least <= campaign(node)[1] <= most
 
 
-def test_a_majority_makes_a_leader_and_the_leader_makes_a_no_op():
+def test_new_leader_commits_a_no_op_entry_of_its_term():
     """§5.2 and §8: the winner tells everyone, with an empty entry of its term."""
     net = Net(3)
     core = net.elect("a")
@@ -137,7 +138,7 @@ def test_a_majority_makes_a_leader_and_the_leader_makes_a_no_op():
     assert core.status().matches == {"b": 1, "c": 1}
 
 
-def test_a_candidate_that_loses_follows():
+def test_candidate_rejected_by_a_majority_becomes_a_follower():
     """§5.2: a majority of refusals ends the candidacy; a new one begins after another timeout."""
     node = alone(config=PLAIN)
     while node.core.role is not Role.CANDIDATE:
@@ -149,7 +150,7 @@ def test_a_candidate_that_loses_follows():
     assert (node.core.role, node.core.term) == (Role.FOLLOWER, 1)
 
 
-def test_split_votes_are_tried_again():
+def test_undecided_election_is_retried_in_a_new_term():
     """§5.2: nobody wins, and a new election begins in a new term."""
     node = alone(config=PLAIN)
     while node.core.role is not Role.CANDIDATE:
@@ -160,7 +161,7 @@ def test_split_votes_are_tried_again():
 
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
-def test_a_candidate_that_hears_a_leader_follows_it(role):
+def test_candidate_becomes_a_follower_on_an_append_of_its_term(role):
     """§5.2: an append of a term as high as its own is from the legitimate leader."""
     node = alone(config=CONFIG if role is Role.PRE_CANDIDATE else PLAIN)
     while node.core.role is not role:
@@ -179,7 +180,7 @@ def test_a_candidate_that_hears_a_leader_follows_it(role):
         VoteResponse(7, "b", "a", False, pre_vote=True),
     ],
 )
-def test_a_higher_term_makes_a_follower(message):
+def test_leader_steps_down_on_any_message_with_a_higher_term(message):
     """§5.1: a leader that learns of a higher term reverts to follower state at once."""
     net = Net(3)
     net.elect("a")
@@ -188,7 +189,7 @@ def test_a_higher_term_makes_a_follower(message):
     assert net["a"].leader == ("b" if isinstance(message, AppendEntriesRequest) else None)
 
 
-def test_old_terms_are_refused_with_the_present_one():
+def test_stale_term_request_is_rejected_with_the_current_term():
     """§5.1: a request with a stale term is rejected; a stale answer is ignored."""
     node = alone(term=5)
     [answer] = step(node, AppendEntriesRequest(4, "b", "a", 0, 0, context=9))
@@ -201,14 +202,14 @@ def test_old_terms_are_refused_with_the_present_one():
     assert step(node, TimeoutNow(4, "b", "a")) == []
 
 
-def test_one_vote_a_term_first_come_first_served():
+def test_node_votes_for_only_the_first_candidate_of_a_term():
     """§5.2: each server votes for at most one candidate in a term; to the same one it says yes again."""
     node = alone()
     answers = [step(node, VoteRequest(1, name, "a", 0, 0))[0].granted for name in "bcb"]
     assert answers == [True, False, True]
 
 
-def test_a_vote_survives_a_restart():
+def test_vote_is_persisted_before_the_response_and_survives_a_restart():
     """§5.2, figure 2: the vote is durable before the answer leaves."""
     node = alone()
     node.core.step(VoteRequest(1, "b", "a", 0, 0))
@@ -219,7 +220,7 @@ def test_a_vote_survives_a_restart():
     assert [m.granted for m in step(node, VoteRequest(1, "c", "a", 0, 0))] == [False]
 
 
-def test_a_candidates_own_vote_counts_when_it_is_durable():
+def test_candidate_counts_its_own_vote_only_once_it_is_durable():
     """Figure 2: without that, a leader of one could forget its term and lead it again with other entries."""
     node = Node("a", Membership.of("a"), CONFIG)
     while node.core.role is Role.FOLLOWER:
@@ -230,8 +231,7 @@ def test_a_candidates_own_vote_counts_when_it_is_durable():
     assert node.core.role is Role.LEADER
 
 
-def test_a_step_down_while_the_vote_is_written_ends_the_candidacy():
-    """The write that ends after a newer term has begun elects nobody."""
+def test_higher_term_during_the_vote_write_ends_the_candidacy():
     node = Node("a", Membership.of("a"), PLAIN)
     while node.core.role is Role.FOLLOWER:
         node.core.tick()
@@ -242,8 +242,7 @@ def test_a_step_down_while_the_vote_is_written_ends_the_candidacy():
     node.core.advance()  # nothing is on its way: no effect
 
 
-def test_a_candidacy_that_was_renewed_while_the_vote_was_written_waits_for_its_own_write():
-    """The vote of the earlier term elects nobody in the later one."""
+def test_persisted_vote_of_an_earlier_term_does_not_elect_the_candidate():
     node = Node("a", Membership.of("a"), PLAIN)
     while node.core.role is Role.FOLLOWER:
         node.core.tick()
@@ -260,7 +259,7 @@ def test_a_candidacy_that_was_renewed_while_the_vote_was_written_waits_for_its_o
 # --- §5.3: log replication -----------------------------------------------------------------------
 
 
-def test_a_proposal_is_applied_everywhere():
+def test_committed_proposals_are_applied_in_order_on_all_nodes():
     """§5.3: replicated, committed by a majority, applied on all in the order of the log."""
     net = Net(3)
     core = net.elect("a")
@@ -269,8 +268,8 @@ def test_a_proposal_is_applied_everywhere():
     assert [net.nodes[name].applied for name in "abc"] == [[b"x", b"y"]] * 3
 
 
-def test_a_commit_is_told_with_the_next_entries_or_soon():
-    """Followers need it for their state machines alone: said at once, it would cost as much as the entry."""
+def test_commit_index_is_piggybacked_on_the_next_append_or_sent_after_two_ticks():
+    """A separate message for each commit would cost as much as the entry."""
     net = Net(3, config=replace(CONFIG, heartbeat_ticks=9))
     core = net.elect("a")
 
@@ -298,7 +297,7 @@ def test_a_commit_is_told_with_the_next_entries_or_soon():
     assert net.nodes["a"].collect() == []
 
 
-def test_the_leader_commits_without_the_slow():
+def test_leader_commits_with_a_majority_but_not_with_a_minority():
     """§5.3: a majority is enough; one slow server does not delay it."""
     net = Net(3)
     core = net.elect("a")
@@ -312,7 +311,7 @@ def test_the_leader_commits_without_the_slow():
     assert net.nodes["a"].applied == [b"x"]
 
 
-def test_a_followers_answer_waits_for_its_disk():
+def test_follower_acknowledges_entries_only_after_persisting_them():
     """§5.3, figure 2: what is acknowledged is durable."""
     node = alone()
     node.core.step(AppendEntriesRequest(1, "b", "a", 0, 0, log(1)))
@@ -320,7 +319,7 @@ def test_a_followers_answer_waits_for_its_disk():
     assert [m.match for m in node.persist()] == [1]
 
 
-def test_a_snapshot_is_not_acknowledged_while_it_is_written():
+def test_follower_acknowledges_a_snapshot_only_after_persisting_it():
     """Figure 2, "before responding to RPCs": a heartbeat that comes meanwhile must not be answered with a promise."""
     node = alone(term=1)
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0))
@@ -331,7 +330,7 @@ def test_a_snapshot_is_not_acknowledged_while_it_is_written():
     assert [answer.match for answer in node.persist()] + [answer.match for answer in node.collect()] == [9, 9]
 
 
-def test_the_leaders_own_entry_counts_when_it_is_durable():
+def test_leader_counts_its_own_entry_only_once_it_is_durable():
     """Thesis §10.2.1: the leader writes while others write, and counts itself when done."""
     net = Net(3)
     core = net.elect("a")
@@ -356,7 +355,7 @@ def test_the_leaders_own_entry_counts_when_it_is_durable():
         ((1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3), "f"),
     ],
 )
-def test_the_leader_brings_logs_into_agreement(follower, name):
+def test_leader_overwrites_divergent_follower_logs(follower, name):
     """§5.3, figure 7: each of the logs a to f becomes the leader's."""
     leader = log(1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
     net = Net(3, logs=[leader, log(*follower), leader], terms=[7, 7, 7])
@@ -366,7 +365,7 @@ def test_the_leader_brings_logs_into_agreement(follower, name):
     assert net["b"].log.commit == core.log.last_index, name
 
 
-def test_conflicts_are_skipped_by_terms():
+def test_log_backtracking_skips_a_whole_conflicting_term_per_rejection():
     """§5.3, last part: one rejected request a conflicting term, not one an entry."""
     leader, follower = log(*[1] * 5, *[4] * 30), log(*[1] * 5, *[2] * 30)
     net = Net(3, logs=[leader, follower, leader], terms=[4, 4, 4])
@@ -376,7 +375,7 @@ def test_conflicts_are_skipped_by_terms():
     assert terms(net["b"]) == terms(net["a"])
 
 
-def test_the_previous_entry_must_match():
+def test_append_with_a_mismatched_previous_entry_is_rejected_with_a_hint():
     """§5.3: the consistency check; the answer says where agreement is possible."""
     node = alone(log(1, 1, 2), term=2)
     [answer] = step(node, AppendEntriesRequest(3, "b", "a", 5, 2, ()))
@@ -386,7 +385,7 @@ def test_the_previous_entry_must_match():
     assert terms(node.core) == [1, 1, 2]
 
 
-def test_an_old_request_removes_nothing():
+def test_delayed_append_does_not_truncate_matching_entries():
     """§5.3: entries after the last new one stay unless they conflict: they may be acknowledged."""
     node = alone()
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1, 1)))
@@ -395,7 +394,7 @@ def test_an_old_request_removes_nothing():
     assert (answer.match, node.core.log.commit) == (1, 1)
 
 
-def test_a_request_from_before_what_is_committed_is_taken_from_there():
+def test_append_that_starts_below_the_commit_index_is_accepted():
     """§5.4.3: what is committed agrees."""
     node = alone()
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1), leader_commit=2))
@@ -405,7 +404,7 @@ def test_a_request_from_before_what_is_committed_is_taken_from_there():
     assert (answer.success, answer.match) == (True, 3)
 
 
-def test_appends_are_limited_and_pipelined():
+def test_appends_are_pipelined_within_size_and_inflight_limits():
     """§5.3 and thesis §10.2.1: many requests are sent before the first answer, each within the limits."""
     net = Net(3, config=replace(CONFIG, max_entries=2, max_bytes=3, max_inflight=2))
     core = net.elect("a")
@@ -422,7 +421,7 @@ def test_appends_are_limited_and_pipelined():
     assert net.nodes["b"].applied == [b"1", b"2", b"3", b"444", b"5", b"6"]
 
 
-def test_a_lost_append_is_found_by_the_next_heartbeat():
+def test_lost_append_is_resent_after_the_next_heartbeat():
     """§5.3: the leader retries until all followers have all entries."""
     net = Net(3)
     core = net.elect("a")
@@ -435,8 +434,7 @@ def test_a_lost_append_is_found_by_the_next_heartbeat():
     assert net.nodes["b"].applied == [b"x"]
 
 
-def test_an_unreachable_member_is_probed():
-    """What was sent ahead is sent again; a node that is not known is ignored."""
+def test_unreachable_follower_is_probed_until_it_responds():
     net = Net(3)
     core = net.elect("a")
     core.report_unreachable("b")
@@ -446,8 +444,7 @@ def test_an_unreachable_member_is_probed():
     assert core.progress["b"].state is Replication.REPLICATE
 
 
-def test_delayed_answers_change_nothing():
-    """Repeated, late and reordered answers are harmless."""
+def test_stale_responses_do_not_change_follower_progress():
     net = Net(3)
     core = net.elect("a")
     core.propose(b"x")
@@ -469,7 +466,7 @@ def test_delayed_answers_change_nothing():
 @pytest.mark.parametrize(
     ("last_index", "last_term", "granted"), [(2, 2, True), (3, 2, True), (1, 3, True), (1, 2, False), (9, 1, False)]
 )
-def test_candidates_with_stale_logs_lose(last_index, last_term, granted):
+def test_vote_is_denied_to_a_candidate_with_a_stale_log(last_index, last_term, granted):
     """§5.4.1: the later last term, then the longer log."""
     for pre_vote in (False, True):
         node = alone(log(1, 2), term=2)
@@ -478,7 +475,7 @@ def test_candidates_with_stale_logs_lose(last_index, last_term, granted):
         assert node.core.term == (2 if pre_vote else 3)
 
 
-def test_entries_of_earlier_terms_are_not_committed_by_counting():
+def test_leader_cannot_commit_earlier_terms_without_an_entry_of_its_own():
     """§5.4.2, figure 8: only when an entry of the leader's own term is, and then with it."""
     net = Net(3, logs=[log(1, 2), log(1, 2), log(1)], terms=[3, 3, 3], config=PLAIN)
     core = net["a"]
@@ -498,7 +495,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting():
 # --- §6 and thesis chapter 4: members ------------------------------------------------------------
 
 
-def test_a_learner_gets_the_log_and_has_no_vote():
+def test_learner_replicates_but_neither_counts_for_quorum_nor_campaigns():
     """Thesis §4.2.1: a non-voting member is not counted, and never stands."""
     net = Net(3, learners=["l"])
     core = net.elect("a")
@@ -514,7 +511,7 @@ def test_a_learner_gets_the_log_and_has_no_vote():
     assert net["l"].role is Role.FOLLOWER
 
 
-def test_one_voter_is_added_in_one_step_and_counts_at_once():
+def test_added_voter_counts_for_quorum_as_soon_as_the_entry_is_appended():
     """Thesis §4.1: the new configuration is in force from its entry on."""
     net = Net(3)
     core = net.elect("a")
@@ -529,7 +526,7 @@ def test_one_voter_is_added_in_one_step_and_counts_at_once():
     assert core.log.commit == 2  # two of four are no majority
 
 
-def test_who_is_being_removed_stands_while_it_may_be_needed():
+def test_node_with_its_own_uncommitted_removal_still_campaigns():
     """Thesis §4.2.2, figure 4.6: it alone has the entry that removes it, so nobody else can be elected."""
     net = Net(2)
     core = net.elect("a")
@@ -546,7 +543,7 @@ def test_who_is_being_removed_stands_while_it_may_be_needed():
     assert net["a"].role is Role.FOLLOWER  # now it knows that it is out
 
 
-def test_who_was_removed_while_it_was_away_hears_of_it_from_the_next_leader():
+def test_new_leader_replicates_a_removal_to_the_member_that_missed_it():
     """Thesis §4.2.3: a leader that does not know yet what is committed sends to all who may still have a vote."""
     net = Net(3)
     core = net.elect("a")
@@ -560,7 +557,7 @@ def test_who_was_removed_while_it_was_away_hears_of_it_from_the_next_leader():
     assert net["c"].log.membership == Membership.of("ab")
 
 
-def test_many_voters_are_changed_jointly():
+def test_changing_several_voters_needs_both_majorities_of_joint_consensus():
     """§6: the joint membership needs both majorities; the final one follows by itself."""
     net = Net(3)
     core = net.elect("a")
@@ -583,7 +580,7 @@ def test_many_voters_are_changed_jointly():
     assert "b" not in core.progress
 
 
-def test_changes_come_one_at_a_time_and_after_an_entry_of_the_term():
+def test_membership_change_needs_the_previous_change_and_a_term_entry_committed():
     """Thesis §4.1 and its erratum: the last change, and something of this term, must be committed first."""
     net = Net(3)
     core = net.elect("a")
@@ -603,8 +600,7 @@ def test_changes_come_one_at_a_time_and_after_an_entry_of_the_term():
         Membership.of("a", "a")
 
 
-def test_senseless_members_are_refused():
-    """A cluster needs a voter."""
+def test_empty_or_joint_target_membership_is_rejected():
     core = Net(3)
     leader = core.elect("a")
     for target in (Membership.of(""), Membership(frozenset("a"), outgoing=frozenset("b"))):
@@ -628,8 +624,7 @@ def test_a_removed_leader_steps_down_after_the_commit():
     assert net.leader().id in "bc"
 
 
-def test_a_removed_member_hears_of_it():
-    """The leader goes on sending to it until the change is committed and an election timeout has passed."""
+def test_leader_replicates_to_a_removed_member_until_it_learns_of_its_removal():
     net = Net(3)
     core = net.elect("a")
     core.propose_membership(Membership.of("ab"))
@@ -639,7 +634,7 @@ def test_a_removed_member_hears_of_it():
     assert "c" not in core.progress
 
 
-def test_a_change_that_is_not_committed_keeps_everyone():
+def test_leader_keeps_tracking_a_member_whose_removal_is_uncommitted():
     """§6: while a change is open, nothing is concluded from it: an older entry commits, nobody is forgotten."""
     net = Net(3, config=PLAIN)
     core = net.elect("a")
@@ -653,7 +648,7 @@ def test_a_change_that_is_not_committed_keeps_everyone():
     assert sorted(core.progress) == ["b", "c"]
 
 
-def test_a_change_that_another_leader_removes_is_undone():
+def test_overwritten_membership_entry_reverts_to_the_previous_membership():
     """§6: a server uses the latest configuration in its log; when that entry goes, the one before is back."""
     node = alone()
     change = Entry(1, 2, b"", Membership.of("abcd"))
@@ -679,7 +674,7 @@ def compacted(count=6):
     return net, core
 
 
-def test_a_follower_that_needs_what_is_compacted_gets_a_snapshot():
+def test_follower_behind_the_compacted_log_gets_a_snapshot():
     """§7: then it goes on from there."""
     net, core = compacted()
     net.tick(4)
@@ -692,8 +687,7 @@ def test_a_follower_that_needs_what_is_compacted_gets_a_snapshot():
 
 
 @pytest.mark.parametrize("keep", [6, 100])
-def test_compaction_keeps_what_followers_may_need(keep):
-    """What is kept goes out as entries: no snapshot is sent."""
+def test_entries_retained_by_compaction_spare_a_lagging_follower_a_snapshot(keep):
     net = Net(3)
     core = net.elect("a")
     net.isolate("c")
@@ -707,7 +701,7 @@ def test_compaction_keeps_what_followers_may_need(keep):
     assert len(net.nodes["c"].applied) == 6
 
 
-def test_nothing_is_sent_instead_of_a_snapshot_to_the_dead():
+def test_snapshot_is_neither_sent_to_an_inactive_follower_nor_sent_twice():
     """§7: a member that does not answer is sent no snapshot; one that is on its way is not sent again."""
     net, core = compacted()
     net.isolate("c")
@@ -724,8 +718,8 @@ def test_nothing_is_sent_instead_of_a_snapshot_to_the_dead():
 
 
 @pytest.mark.parametrize("probing", [False, True])
-def test_what_was_sent_last_is_compacted_and_was_lost(probing):
-    """No heartbeat can name it, so none is refused; the member gets a snapshot all the same."""
+def test_follower_catches_up_when_its_lost_inflight_entries_were_compacted(probing):
+    """No heartbeat can refer to those entries, so the follower rejects none."""
     net = Net(3, config=replace(CONFIG, max_inflight=2))
     core = net.elect("a")
     net.isolate("c")
@@ -743,7 +737,7 @@ def test_what_was_sent_last_is_compacted_and_was_lost(probing):
     assert net["c"].log.commit == core.log.commit
 
 
-def test_a_lost_snapshot_is_sent_again_after_a_while():
+def test_lost_snapshot_is_resent_after_a_transport_report_or_a_timeout():
     """§7: by the report of the transport, or by its own patience."""
     for report in (True, False):
         net, core = compacted()
@@ -761,7 +755,7 @@ def test_a_lost_snapshot_is_sent_again_after_a_while():
         assert net["c"].log.commit == 7
 
 
-def test_a_snapshot_that_travels_is_not_taken_for_lost():
+def test_snapshot_is_not_resent_while_the_transport_reports_progress():
     """§7: a large one takes longer than any election timeout; the transport says that it is on its way."""
     net, core = compacted()
     net.tick(1)
@@ -778,7 +772,7 @@ def test_a_snapshot_that_travels_is_not_taken_for_lost():
     assert len(net.snapshots()) == before + 1
 
 
-def test_a_snapshot_that_is_not_news_changes_nothing():
+def test_snapshot_already_covered_by_the_log_is_not_restored():
     """§7: stale snapshots are ignored; one of a prefix of the log keeps what follows."""
     node = alone()
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1, 1), leader_commit=1))
@@ -789,7 +783,7 @@ def test_a_snapshot_that_is_not_news_changes_nothing():
     assert terms(node.core) == [1, 1, 1]
 
 
-def test_a_snapshot_replaces_a_log_that_conflicts():
+def test_snapshot_replaces_a_conflicting_log():
     """§7: the whole log goes, also what was just being written."""
     node = alone(log(1, 1), term=1)
     node.core.step(AppendEntriesRequest(1, "b", "a", 2, 1, log(1, 1, 1)[2:]))
@@ -803,7 +797,7 @@ def test_a_snapshot_replaces_a_log_that_conflicts():
     assert node.core.log.last_index == 9
 
 
-def test_a_leader_goes_on_while_its_disk_is_busy():
+def test_leader_keeps_sending_while_its_disk_write_is_pending():
     """Thesis §10.2.1: heartbeats leave; what has to be durable first waits, until the one write has ended."""
     net = Net(3)
     core = net.elect("a")
@@ -820,8 +814,7 @@ def test_a_leader_goes_on_while_its_disk_is_busy():
     assert [entry.command for entry in core.ready().entries] == [b"y"]
 
 
-def test_entries_that_are_replaced_while_they_are_written_are_written_again():
-    """The write that ends late does not make the new entries durable."""
+def test_entries_overwritten_during_a_disk_write_are_persisted_again():
     node = alone()
     node.core.step(AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1, 1)))
     node.collect(persist=False)
@@ -835,7 +828,7 @@ def test_entries_that_are_replaced_while_they_are_written_are_written_again():
 # --- §8, thesis §6.4: reads ----------------------------------------------------------------------
 
 
-def test_a_read_waits_for_a_majority_of_a_round():
+def test_read_index_waits_for_a_heartbeat_quorum():
     """Thesis §6.4: the leader makes sure that it leads, after the read came."""
     net = Net(3)
     core = net.elect("a")
@@ -848,7 +841,7 @@ def test_a_read_waits_for_a_majority_of_a_round():
     assert net.nodes["a"].reads == [(7, 1)]
 
 
-def test_an_answer_to_an_earlier_round_confirms_nothing():
+def test_response_to_an_earlier_heartbeat_does_not_confirm_a_read():
     """Thesis §6.4: only what was sent after the read came."""
     net = Net(3)
     core = net.elect("a")
@@ -863,7 +856,7 @@ def test_an_answer_to_an_earlier_round_confirms_nothing():
     assert net.nodes["a"].reads == [(7, 1)]
 
 
-def test_a_read_waits_for_an_entry_of_the_term():
+def test_read_index_waits_for_a_commit_in_the_leaders_term():
     """§8: until then the leader does not know what is committed."""
     net = Net(3, config=PLAIN)
     core = net["a"]
@@ -879,7 +872,7 @@ def test_a_read_waits_for_an_entry_of_the_term():
     assert net.nodes["a"].reads == [(7, 1)]
 
 
-def test_reads_fail_with_leadership():
+def test_pending_reads_fail_when_the_leader_steps_down():
     """Thesis §6.4: waiting reads are answered with no; a follower refuses with the leader's name."""
     net = Net(3)
     core = net.elect("a")
@@ -895,8 +888,7 @@ def test_reads_fail_with_leadership():
     assert caught.value.leader == "b"
 
 
-def test_one_voter_reads_at_once():
-    """It is its own majority."""
+def test_single_voter_confirms_a_read_immediately():
     node = Node("a", Membership.of("a"), CONFIG)
     while node.core.role is not Role.LEADER:
         node.core.tick()
@@ -909,7 +901,7 @@ def test_one_voter_reads_at_once():
 LEASE = replace(CONFIG, lease_reads=True)
 
 
-def test_a_lease_answers_without_a_round():
+def test_lease_read_needs_no_heartbeat_round_until_the_lease_expires():
     """Thesis §6.4.1: while a majority answered so lately that nobody else can be elected."""
     net = Net(3, config=LEASE)
     net.tick(12)
@@ -928,7 +920,7 @@ def test_a_lease_answers_without_a_round():
     assert len(net.nodes["a"].reads) == 1
 
 
-def test_a_transfer_ends_the_lease():
+def test_leadership_transfer_invalidates_the_read_lease():
     """Thesis §6.4.1: the one who is asked to stand may be elected at once."""
     net = Net(3, config=LEASE)
     net.tick(12)
@@ -942,7 +934,7 @@ def test_a_transfer_ends_the_lease():
     assert net.nodes["a"].reads == []
 
 
-def test_a_restarted_node_respects_leases_that_it_may_have_given():
+def test_restarted_node_with_lease_reads_denies_votes_for_one_election_timeout():
     """Thesis §6.4.1: it refuses to vote until an election timeout has passed."""
     node = alone(config=LEASE)
     assert [m.granted for m in step(node, VoteRequest(1, "b", "a", 0, 0))] == [False]
@@ -951,7 +943,7 @@ def test_a_restarted_node_respects_leases_that_it_may_have_given():
     assert [m.granted for m in step(node, VoteRequest(1, "b", "a", 0, 0))] == [True]
 
 
-def test_a_lease_holds_whatever_becomes_of_the_term():
+def test_follower_honours_the_leader_lease_after_its_term_increases():
     """Thesis §6.4.1: an answer to an old question brings a new term, and no leader of it: the old one has its lease."""
     node = alone(config=LEASE, term=1)
     for _ in range(10):
@@ -964,7 +956,7 @@ def test_a_lease_holds_whatever_becomes_of_the_term():
     assert [m.granted for m in step(node, VoteRequest(2, "c", "a", 0, 0, transfer=True))] == [True]
 
 
-def test_a_lease_ages_while_its_holder_stands_still():
+def test_leader_lease_expires_during_a_process_pause():
     """Thesis §6.4.1: no ticks are missed on waking up, but others may have been elected meanwhile."""
     net = Net(3, config=LEASE)
     net.tick(12)
@@ -977,7 +969,7 @@ def test_a_lease_ages_while_its_holder_stands_still():
     assert net.nodes["a"].reads == []
 
 
-def test_leases_need_check_quorum():
+def test_lease_reads_require_check_quorum():
     """Thesis §6.4.1: without it nobody respects the lease."""
     with pytest.raises(ConfigurationError, match="requires check_quorum"):
         CoreConfig(lease_reads=True, check_quorum=False)
@@ -986,7 +978,7 @@ def test_leases_need_check_quorum():
 # --- thesis §9.6, §6.2: pre-vote and check-quorum -------------------------------------------------
 
 
-def test_a_node_that_was_cut_off_does_not_raise_the_term():
+def test_pre_vote_keeps_a_partitioned_node_from_raising_the_term():
     """Thesis §9.6: it asks in vain, and comes back as a follower of the same term."""
     net = Net(3)
     core = net.elect("a")
@@ -999,7 +991,7 @@ def test_a_node_that_was_cut_off_does_not_raise_the_term():
     assert (core.role, core.term, net["c"].leader) == (Role.LEADER, term, "a")
 
 
-def test_without_pre_vote_it_does():
+def test_partitioned_node_raises_the_term_without_pre_vote():
     """§5.2: the same node stands in term after term; the leader steps down when it hears of it."""
     net = Net(3, config=PLAIN)
     core = net.elect("a")
@@ -1012,7 +1004,7 @@ def test_without_pre_vote_it_does():
     assert net.leader().term > term
 
 
-def test_an_old_pre_vote_is_not_counted():
+def test_pre_vote_response_for_another_term_is_ignored():
     """Thesis §9.6: an answer about another term than the next says nothing."""
     node = alone(term=4)
     while node.core.role is not Role.PRE_CANDIDATE:
@@ -1034,7 +1026,7 @@ def test_a_leader_without_a_majority_steps_down():
         assert core.role is role
 
 
-def test_voters_that_hear_the_leader_refuse_others():
+def test_follower_with_a_live_leader_votes_only_for_the_announced_transferee():
     """§6, last part: within the shortest election timeout, whatever the term; not when the leader asked for it.
 
     That a candidate says so is not enough, nor that somebody else does.
@@ -1067,7 +1059,7 @@ def test_voters_that_hear_the_leader_refuse_others():
 # --- thesis §3.10: transfer ----------------------------------------------------------------------
 
 
-def test_leadership_goes_to_the_one_who_is_named():
+def test_transferee_catches_up_and_becomes_leader():
     """Thesis §3.10: it catches up first, and then wins at once, lease and pre-vote notwithstanding."""
     net = Net(3)
     core = net.elect("a")
@@ -1082,7 +1074,7 @@ def test_leadership_goes_to_the_one_who_is_named():
     assert (net.leader().id, core.role, net["c"].leader) == ("b", Role.FOLLOWER, "b")
 
 
-def test_a_transfer_that_fails_ends_and_the_leader_goes_on():
+def test_leader_accepts_proposals_again_after_a_transfer_times_out():
     """Thesis §3.10: after an election timeout."""
     net = Net(3)
     core = net.elect("a")
@@ -1094,7 +1086,7 @@ def test_a_transfer_that_fails_ends_and_the_leader_goes_on():
     assert core.propose(b"y") == 3
 
 
-def test_only_another_voter_can_take_over():
+def test_leadership_can_be_transferred_only_to_another_voter():
     """Thesis §3.10: and only a voter obeys the order to stand."""
     net = Net(3, learners=["l"])
     core = net.elect("a")
@@ -1110,8 +1102,7 @@ def test_only_another_voter_can_take_over():
 # --- limits --------------------------------------------------------------------------------------
 
 
-def test_proposals_are_refused_instead_of_queued():
-    """Back-pressure: what is not committed is bounded, and free again when it is."""
+def test_proposals_over_the_size_or_uncommitted_limit_are_dropped():
     net = Net(3, config=replace(CONFIG, max_uncommitted=10, max_bytes=6))
     core = net.elect("a")
     net.isolate("a")
@@ -1135,14 +1126,12 @@ def test_proposals_are_refused_instead_of_queued():
         ({"election_ticks": 5, "heartbeat_ticks": 5}, "must be above heartbeat_ticks"),
     ],
 )
-def test_senseless_settings_are_refused(fields, text):
-    """Before anything begins."""
+def test_invalid_raft_core_settings_are_rejected(fields, text):
     with pytest.raises(ConfigurationError, match=text):
         CoreConfig(**fields)
 
 
-def test_a_broken_invariant_is_an_error_and_not_a_guess():
-    """The log refuses what must never happen."""
+def test_raft_log_invariant_violation_raises_internal_error():
     node = alone()
     step(node, AppendEntriesRequest(1, "b", "a", 0, 0, log(1, 1), leader_commit=2))
     with pytest.raises(InternalError, match="commit index"):
@@ -1156,8 +1145,7 @@ def test_a_broken_invariant_is_an_error_and_not_a_guess():
     RaftCore("a", RaftLog(Snapshot()), HardState(), random=Random(1))
 
 
-def test_the_names_of_figure_2():
-    """Who reads the paper, or Orbit's wire, finds its names on the messages."""
+def test_raft_messages_expose_the_field_names_of_the_paper():
     assert VoteRequest(1, "a", "b", 0, 0).candidate_id == "a"
     assert VoteRequest(1, "a", "b", 0, 0).candidate_id != "b"
     assert AppendEntriesRequest(1, "a", "b", 0, 0).leader_id == "a"
@@ -1169,3 +1157,272 @@ def test_the_names_of_figure_2():
 @pytest.mark.parametrize(("data", "pieces"), [(b"state", [b"state"]), (b"", [])])
 def test_snapshot_data_given_as_bytes_is_one_piece(data, pieces):
     assert list(Snapshot(data=data).data) == pieces
+
+
+MANY = 25 * CONFIG.election_ticks
+
+
+# --- terms ---------------------------------------------------------------------------------------
+
+
+def messages(term):
+    """Return a message of each kind that tells a term."""
+    return [
+        AppendEntriesRequest(term, "b", "a", 0, 0),
+        AppendEntriesResponse(term, "b", "a", True),
+        VoteRequest(term, "b", "a", 9, 9),
+        VoteRequest(term, "b", "a", 9, 9, pre_vote=True),
+        VoteResponse(term, "b", "a", False),
+        VoteResponse(term, "b", "a", True, pre_vote=True),
+        InstallSnapshot(term, "b", "a", Snapshot(9, 9, Membership.of("b"))),
+        TimeoutNow(term, "b", "a"),
+    ]
+
+
+@pytest.mark.parametrize("kind", range(8))
+@pytest.mark.parametrize("term", [FURTHEST + 4, HIGHEST, 2**64 - 1])
+def test_message_with_an_implausibly_high_term_is_dropped_and_counted(kind, term):
+    node = alone(log(1, 2), term=3)
+    before = repr(node.core)
+    assert step(node, messages(term)[kind]) == []
+    assert (repr(node.core), node.core.refusals.count) == (before, 1)
+    assert f"term {term}" in node.core.refusals.last
+    assert " 1>" in repr(node.core.refusals)
+
+
+def test_largest_plausible_term_jump_is_accepted():
+    """An isolated node without pre-vote raises its term four times a second, possibly for years."""
+    node = alone(term=3)
+    [answer] = step(node, AppendEntriesRequest(3 + FURTHEST, "b", "a", 0, 0))
+    assert (answer.success, node.core.term, node.core.refusals.count) == (True, 3 + FURTHEST, 0)
+
+
+def test_cluster_keeps_committing_beside_a_member_with_an_implausible_term():
+    net = Net(3)
+    core = net.elect("a")
+    net["c"]._become_follower(FURTHEST * 9, None)
+    for _ in range(5):
+        core.propose(b"x")
+        net.tick(20)
+    assert (core.role, core.term, core.log.commit) == (Role.LEADER, 1, 6)
+    assert net["b"].log.commit == 6
+    assert core.refusals.count > 5
+
+
+def test_node_adopts_an_implausible_term_after_a_long_time_without_quorum():
+    net = Net(3)
+    core = net.elect("a")
+    core.propose(b"x")
+    net.settle()
+    far = FURTHEST * 9
+    net["c"]._become_follower(far, None)
+    net.isolate("b")
+    net.tick(2 * MANY)
+    assert core.term > far
+    leader = net.leader()
+    leader.propose(b"y")
+    net.settle()
+    assert leader.log.entry(leader.log.commit).command == b"y"
+    net.heal()
+    net.tick(2 * MANY)
+    assert net["b"].log.commit == leader.log.commit
+
+
+def test_term_near_the_integer_limit_is_never_adopted():
+    node = alone()
+    for _ in range(MANY):
+        node.core.tick()
+    node.collect()
+    step(node, AppendEntriesRequest(HIGHEST // 2, "b", "a", 0, 0))
+    assert node.core.term < HIGHEST // 2
+    step(node, AppendEntriesRequest(HIGHEST // 2 - 1, "b", "a", 0, 0))
+    assert node.core.term == HIGHEST // 2 - 1
+    step(node, AppendEntriesRequest(HIGHEST, "b", "a", 0, 0))
+    assert node.core.term == HIGHEST // 2 - 1
+
+
+# --- logs ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("commit", [0, 3])
+def test_entry_with_the_same_index_and_term_but_other_content_is_rejected(commit):
+    """§5.3, log matching: an entry that is here, of the same term and with other content, is from no honest leader."""
+    node = alone(log(1, 1, 2), term=2)
+    step(node, AppendEntriesRequest(2, "b", "a", 3, 2, leader_commit=commit))
+    forged = Entry(1, 2, b"money for me")
+    assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (forged, Entry(2, 4, b"4")))) == []
+    assert (node.core.log.entry(2).command, node.core.log.last_index) == (b"2", 3)
+    assert "same index and term" in node.core.refusals.last
+    joined = replace(node.core.log.entry(2), membership=Membership.of("m"))
+    assert step(node, AppendEntriesRequest(2, "b", "a", 1, 1, (joined,))) == []
+    assert node.core.refusals.count == 2
+    [answer] = step(node, AppendEntriesRequest(2, "b", "a", 0, 0, log(1, 1, 2, 2)))  # as it is after a lost answer
+    assert (answer.success, answer.match, node.core.refusals.count) == (True, 4, 2)
+
+
+def test_acknowledgement_beyond_the_leaders_log_is_rejected():
+    """It would count for entries that are appended later."""
+    net = Net(3)
+    core = net.elect("a")
+    net.isolate("b", "c")
+    step(net.nodes["a"], AppendEntriesResponse(1, "b", "a", True, match=9, log_id=2))
+    assert core.progress["b"].match == 1
+    assert "index 9" in core.refusals.last
+    for number in range(8):
+        core.propose(b"%d" % number)
+    net.nodes["a"].collect()
+    assert core.log.commit == 1
+
+
+# --- transfers -----------------------------------------------------------------------------------
+
+
+def test_leadership_transfer_is_announced_to_all_followers():
+    """Thesis §3.10: the others hear a leader, and would vote for nobody else."""
+    net = Net(3)
+    core = net.elect("a")
+    net.log.clear()
+    core.transfer_leadership("b")
+    net.settle()
+    assert {(order.target, order.successor) for order in net.sent(TimeoutNow)} == {("b", "b"), ("c", "b")}
+    assert "to b after term 1" in repr(net["c"]._succession)
+    assert net.leader() is net["b"]
+
+
+# --- the number of the cluster -------------------------------------------------------------------
+
+
+def test_log_lists_former_members_until_it_is_compacted():
+    net = Net(3)
+    core = net.elect("a")
+    core.propose_membership(Membership.of("ab"))
+    net.settle()
+    assert [core.log.names(name) for name in "abcd"] == [True, True, True, False]
+    net.nodes["a"].compact()
+    assert [core.log.names(name) for name in "abcd"] == [True, True, False, False]
+
+
+def test_cluster_id_survives_leader_and_membership_changes():
+    net = Net(3)
+    assert [core.kinship.number for core in map(net.__getitem__, "abc")] == [0, 0, 0]
+    net.found()
+    core = net.elect("a")
+    net.tick(5)
+    number = core.kinship.number
+    assert 0 < number <= 2**63
+    assert " known" in repr(core.kinship)
+    net.add("d")
+    net.elect("b").propose_membership(Membership.of("bcd"))
+    net.tick(20)
+    assert {net[name].kinship.number for name in "bcd"} == {number}
+    assert net["b"].log.membership == Membership.of("bcd")
+    other = Net(3)
+    other.found()
+    other.nodes["a"].core.kinship._random = Random(5)
+    assert other.elect("a").kinship.number != number
+
+
+def test_wiped_node_accepts_a_cluster_id_only_after_peers_confirm_it():
+    net = Net(3)
+    net.found()
+    net.elect("a")
+    net.tick(5)
+    number = net["a"].kinship.number
+    node = net.nodes["c"]
+    node.wipe(Membership.of("abc"))
+    kinship = node.core.kinship
+    assert "unknown" in repr(kinship)
+    for claim in (number + 1, number):
+        assert not kinship.recognizes(claim)
+        net.log.clear()
+        node.core._campaign()
+        net.settle()
+        right = claim == number
+        assert {request.claim for request in net.sent(VoteRequest, sender="c")} == {claim}
+        assert {answer.claim for answer in net.sent(VoteResponse, target="c")} == {claim if right else 0}
+        assert kinship.recognizes(claim) is right
+    assert not kinship.recognizes(0)
+
+
+# --- anything ------------------------------------------------------------------------------------
+
+
+class Liar:
+    """Makes up messages to a core that it knows well: most numbers are near the right ones."""
+
+    def __init__(self, seed, core):
+        self.random, self.core = Random(seed), core
+
+    def number(self):
+        """Return a number."""
+        core, random = self.core, self.random
+        near = random.choice([0, core.term, core.log.last_index, core.log.commit, core.log.base])
+        far = random.choice([2**32 + 5, HIGHEST // 2 - 1, HIGHEST - 1, 2**63, 2**64 - 1])
+        return far if random.random() < 0.05 else max(0, near + random.randrange(-3, 4))
+
+    def flip(self):
+        """Return True or False."""
+        return self.random.random() < 0.5
+
+    def entries(self, term, index):
+        """Return a few entries, as they come out of the codec: places and terms in order."""
+        found, last = [], 0
+        for place in range(index, index + self.random.randrange(4)):
+            last = min(term, last + self.random.randrange(3))
+            voters = self.random.sample("abcde", self.random.randrange(1, 4))
+            outgoing = frozenset(self.random.sample("abcde", self.random.randrange(3)))
+            membership = Membership(frozenset(voters), outgoing=outgoing) if self.random.random() < 0.2 else None
+            found.append(Entry(last, place, b"%d" % self.random.randrange(3), membership))
+        return tuple(found)
+
+    def message(self):
+        """Return a message of any kind."""
+        number, flip = self.number, self.flip
+        route = self.random.choice("abcde"), self.core.id
+        match self.random.randrange(6):
+            case 0:
+                flags = flip(), flip()
+                return VoteRequest(number(), *route, number(), number(), *flags, number(), flip(), number())
+            case 1:
+                return VoteResponse(number(), *route, flip(), flip(), number(), flip(), flip(), number())
+            case 2:
+                term, prev = number(), number()
+                entries = self.entries(term, prev + 1)
+                return AppendEntriesRequest(term, *route, prev, number(), entries, number(), number(), number())
+            case 3:
+                about = number(), number(), number(), number(), number()
+                return AppendEntriesResponse(number(), *route, flip(), *about, flip(), number(), flip())
+            case 4:
+                snapshot = Snapshot(1 + number() % HIGHEST, number(), Membership.of("abd"), (b"state",))
+                return InstallSnapshot(number(), *route, snapshot, number())
+        return TimeoutNow(number(), *route, successor=self.random.choice(["", *"abcde"]))
+
+
+@pytest.mark.slow
+def test_raft_core_survives_fuzzed_messages_from_a_member():
+    for seed in range(300):
+        lie_to(seed)
+
+
+def lie_to(seed):
+    """Tell a core all kinds of things; whoever looks for what it raises has the seed in the traceback."""
+    net = Net(3)
+    core = net.elect("a")
+    for number in range(5):
+        core.propose(b"%d" % number)
+    net.settle()
+    node = net.nodes["abc"[seed % 3]]
+    liar = Liar(seed, node.core)
+    for _ in range(60):
+        match liar.random.randrange(12):
+            case 0:
+                node.core.tick()
+            case 1 if node.core.log.applied > node.core.log.snapshot.index:
+                node.compact(keep=1)
+            case 2:
+                with suppress(NotLeader, ProposalDropped):
+                    node.core.propose(b"honest")
+            case _:
+                node.core.step(liar.message())
+        node.collect()
+        assert node.core.term < HIGHEST

@@ -1,4 +1,4 @@
-"""Each public coroutine of RaftConsensus is cancelled at every checkpoint that it has, and the cluster works on."""
+"""Cancellation of each public coroutine of RaftConsensus at every checkpoint."""
 
 from itertools import count
 
@@ -55,8 +55,7 @@ async def every():
 
 
 @pytest.mark.slow
-async def test_propose(every):
-    """A proposal is applied once on every node, or on none."""
+async def test_cancelled_proposal_is_applied_on_all_nodes_or_none(every):
     cluster, run = every
 
     async def scenario(knife, leader, number):
@@ -69,8 +68,7 @@ async def test_propose(every):
 
 
 @pytest.mark.slow
-async def test_read_index(every):
-    """A read that nobody waits for any more is forgotten when it is confirmed."""
+async def test_cancelled_read_index_leaves_no_waiter_behind(every):
     _, run = every
 
     async def scenario(knife, leader, number):
@@ -80,8 +78,7 @@ async def test_read_index(every):
 
 
 @pytest.mark.slow
-async def test_transfer_leadership(every):
-    """Leadership has moved or not; there is one leader either way."""
+async def test_cancelled_leadership_transfer_leaves_exactly_one_leader(every):
     cluster, run = every
 
     async def scenario(knife, leader, number):
@@ -93,8 +90,7 @@ async def test_transfer_leadership(every):
 
 
 @pytest.mark.slow
-async def test_add_and_remove_a_node(every):
-    """A change of the members is made or not; it can be made to the end, and taken back."""
+async def test_cancelled_membership_change_leaves_the_cluster_reconfigurable(every):
     _, run = every
     stranger = NodeId("z")
 
@@ -122,9 +118,7 @@ async def test_add_and_remove_a_node(every):
     await run(take_out)
 
 
-async def test_start_and_wait_leader():
-    """A node whose start was cancelled can be left; one that was started has its leader."""
-
+async def test_raft_node_closes_cleanly_after_a_cancelled_start_or_wait_leader():
     async def start(knife):
         node = NodeId("a")
         async with RaftConsensus(node, [node], CONFIG) as consensus:

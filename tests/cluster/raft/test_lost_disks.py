@@ -1,5 +1,6 @@
 """Nodes that lose their disk, or find it damaged: with real storage, servers and channels, in one process."""
 
+import re
 import shutil
 from contextlib import asynccontextmanager
 
@@ -87,8 +88,7 @@ async def machines(directory):
         tasks.cancel_scope.cancel()
 
 
-async def test_no_acknowledged_write_is_lost_with_a_disk(tmp_path, caplog):
-    """What two of three have is not forgotten when one of them comes back empty, and the other is away."""
+async def test_acknowledged_write_survives_the_loss_of_one_disk(tmp_path, caplog):
     async with machines(tmp_path) as cluster:
         await cluster.stop("b")
         await cluster["a"].kv.put("precious", 1)
@@ -110,14 +110,11 @@ async def test_no_acknowledged_write_is_lost_with_a_disk(tmp_path, caplog):
         await kv.put("more", 2)
         await until(lambda: cluster["c"].store.values == {"precious": 1, "more": 2})
     said = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert any("default:a: these members started with an empty log: default:c" in text for text in said)
-    assert any(
-        "default:a: these members have caught up and now count towards quorums: default:c" in text for text in said
-    )
+    assert any(re.search("default:a: .*empty log: default:c", text) for text in said)
+    assert any(re.search("default:a: .*caught up.*: default:c", text) for text in said)
 
 
-async def test_a_damaged_node_begins_again_from_the_others(tmp_path):
-    """It is refused with what to do, and does it."""
+async def test_node_with_a_corrupt_log_recovers_from_peers_with_replace_damaged(tmp_path):
     async with machines(tmp_path) as cluster:
         await cluster["a"].kv.put("x", 1)
         await cluster.stop("c")

@@ -38,16 +38,14 @@ def quorums(membership):
 @pytest.mark.slow
 @given(members, st.dictionaries(names, st.integers(0, 9)))
 @settings(max_examples=60)
-def test_agreed_is_the_best_that_some_quorum_has_reached(membership, values):
-    """The largest number that all nodes of some quorum have reached."""
+def test_agreed_index_is_the_highest_that_some_quorum_has_reached(membership, values):
     assert agreed(membership, values) == max(min(values.get(n, 0) for n in q) for q in quorums(membership))
 
 
 @pytest.mark.slow
 @given(members, st.dictionaries(names, st.booleans()))
 @settings(max_examples=60)
-def test_a_vote_is_won_by_a_quorum_and_lost_when_none_can_come(membership, votes):
-    """Won: some quorum said yes. Lost: every quorum has one who said no."""
+def test_election_is_won_by_a_quorum_and_lost_when_none_is_possible(membership, votes):
     every = quorums(membership)
     if any(all(votes.get(n) for n in q) for q in every):
         expected = Verdict.WON
@@ -60,8 +58,7 @@ def test_a_vote_is_won_by_a_quorum_and_lost_when_none_can_come(membership, votes
     assert majority_active(membership, active) is (expected is Verdict.WON)
 
 
-def test_nobody_agrees_without_voters():
-    """A node that is not yet a member commits nothing and elects nobody."""
+def test_empty_membership_commits_nothing_and_elects_no_leader():
     assert agreed(Membership(), {"a": 5}) == 0
     assert verdict(Membership(), {"a": True}) is not Verdict.WON
 
@@ -69,7 +66,7 @@ def test_nobody_agrees_without_voters():
 @pytest.mark.slow
 @given(st.sets(names, min_size=1), st.sets(names, min_size=1), st.sets(names))
 @settings(max_examples=60)
-def test_quorums_of_each_step_overlap(before, after, learners):
+def test_quorums_of_consecutive_membership_steps_overlap(before, after, learners):
     """Thesis §4.1, Raft §6: any quorum before a step and any quorum after it share a node, so terms have one leader."""
     start = Membership.of(before)
     target = Membership.of(after, learners - after)
@@ -80,8 +77,7 @@ def test_quorums_of_each_step_overlap(before, after, learners):
         assert all(a & b for a in quorums(first) for b in quorums(second))
 
 
-def test_single_steps():
-    """One member comes or goes without a joint step, and takes its address along."""
+def test_adding_a_fourth_voter_or_removing_it_needs_no_joint_consensus():
     now = Membership.of("abc", addresses={"a": "http://a", "b": "http://b", "c": "http://c"})
     later = now.with_learner("d", "http://d")
     assert (later.learners, dict(later.addresses)["d"]) == (frozenset("d"), "http://d")
@@ -97,8 +93,8 @@ def test_single_steps():
 
 
 @pytest.mark.parametrize("names", ["ab", "abcd"])
-def test_one_more_than_an_even_number_is_joint(names):
-    """Else the new one and a minority could commit, lose a disk, and leave the others agreed on what they know."""
+def test_adding_a_voter_to_an_even_sized_cluster_uses_joint_consensus(names):
+    """Otherwise the new voter and a minority could commit an entry that one lost disk erases."""
     step = Membership.of(names).towards(Membership.of(f"{names}x"))
     assert step.outgoing == frozenset(names)
     assert step.leave_joint() == Membership.of(f"{names}x")
@@ -137,8 +133,7 @@ class Model:
 @pytest.mark.slow
 @given(st.integers(1, 9), st.integers(1, 3), st.data())
 @settings(max_examples=80)
-def test_progress_does_what_the_model_does(next_index, window, data):
-    """After any sequence of events both agree, and 0 <= match < next."""
+def test_follower_progress_matches_a_reference_model(next_index, window, data):
     progress, model = Progress(next_index, window), Model(next_index, window)
     for _ in range(data.draw(st.integers(1, 25))):
         event = data.draw(st.sampled_from(["send", "acknowledge", "reject", "snapshot", "unreachable"]))

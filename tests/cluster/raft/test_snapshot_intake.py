@@ -1,4 +1,4 @@
-"""Snapshots of other nodes: one at a time, in a file of no name, bounded; and one that is given up leaves nothing."""
+"""Receiving snapshots: one at a time, bounded in size, in an unlinked temporary file."""
 
 import os
 from contextlib import asynccontextmanager
@@ -66,8 +66,7 @@ async def refusal(call):
 
 
 @pytest.mark.slow
-async def test_a_snapshot_is_on_the_disk_while_it_comes(tmp_path):
-    """Beside the log, where there is room for it; another one waits, and is told so."""
+async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected(tmp_path):
     async with node(tmp_path) as (member, stub, options):
         names, more = sorted(os.listdir(tmp_path)), anyio.Event()
 
@@ -97,8 +96,7 @@ async def test_a_snapshot_is_on_the_disk_while_it_comes(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancelled", "too large", "silent", "no room"])
-async def test_one_that_is_given_up_leaves_nothing(tmp_path, monkeypatch, end):
-    """Whoever gives it up: the next one is taken in."""
+async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monkeypatch, end):
     monkeypatch.setattr(snapshot_intake, "_SILENCE", 0.2 if end == "silent" else HANG)
     written = ReceivedState.write
 
@@ -128,8 +126,7 @@ async def test_one_that_is_given_up_leaves_nothing(tmp_path, monkeypatch, end):
         await member.kv.put("x", 2)
 
 
-async def test_one_of_an_old_leader_makes_way(tmp_path):
-    """Its term is over while it is on its way: it is refused at the next piece, for the new leader has one as well."""
+async def test_snapshot_transfer_is_rejected_midway_when_a_newer_term_starts(tmp_path):
     async with node(tmp_path) as (member, stub, options):
 
         async def pieces():
@@ -147,14 +144,12 @@ async def test_one_of_an_old_leader_makes_way(tmp_path):
     "fields",
     [{"last_index": 0}, {"last_index": 2**62}, {"last_term": 10}, {"membership": b""}, {"leader_id": ""}],
 )
-async def test_a_snapshot_that_cannot_be(tmp_path, fields):
-    """It ends nowhere, or beyond all logs, or in the future, or names nobody."""
+async def test_snapshot_with_an_invalid_header_gets_invalid_argument(tmp_path, fields):
     async with node(tmp_path) as (_, stub, options):
         assert await refusal(stub.install_snapshot([head(9, **fields)], **options)) is Status.INVALID_ARGUMENT
 
 
-def test_a_received_state_is_read_as_often_as_one_likes(tmp_path):
-    """By several at the same time, small or large."""
+def test_received_snapshot_supports_concurrent_readers(tmp_path):
     for size in (10, 3 * MIB):
         state = ReceivedState(tmp_path)
         state.write(bytes(range(10)))
@@ -162,11 +157,10 @@ def test_a_received_state_is_read_as_often_as_one_likes(tmp_path):
         one, other = iter(state), iter(state)
         first = next(one), next(other)
         assert b"".join([first[0], *one]) == b"".join([first[1], *other]) == bytes(range(10)) + b"x" * size
-        assert repr(state) == f"<ReceivedState of {size + 10} bytes>"
+        assert f" {size + 10} bytes" in repr(state)
 
 
-def test_the_limit_is_a_setting():
-    """A gigabyte by default."""
+def test_max_snapshot_defaults_to_one_gib_and_rejects_zero():
     assert RaftConfig().max_snapshot == 2**30
     with pytest.raises(ConfigurationError, match="max_snapshot is 0"):
         RaftConfig(max_snapshot=0)

@@ -1,4 +1,4 @@
-"""States that are too large to be copied, written, sent or replaced while everything else waits."""
+"""Taking, storing, sending and restoring large snapshots without blocking the node."""
 
 import json
 from contextlib import asynccontextmanager
@@ -67,8 +67,7 @@ KEYS = st.integers(0, 20)
 
 @pytest.mark.slow
 @given(st.lists(st.one_of(st.tuples(KEYS, st.integers()), KEYS, st.none())))
-def test_what_is_frozen_stays_as_it_was(steps):
-    """Whatever is written afterwards; the dictionary itself is like any other."""
+def test_frozen_copy_on_write_dict_is_unaffected_by_later_writes(steps):
     values, expected, frozen = CopyOnWriteDict(), {}, []
     for step in steps:
         if step is None:
@@ -82,8 +81,7 @@ def test_what_is_frozen_stays_as_it_was(steps):
         assert {key: value for part in parts for key, value in part.items()} == then
 
 
-def test_to_freeze_costs_the_same_for_many_keys():
-    """No key is looked at, and a write copies no more than its part."""
+def test_write_after_a_freeze_copies_only_one_small_partition():
     values = CopyOnWriteDict()
     values.update(dict.fromkeys(range(50_000), 0))
     parts = values.freeze()
@@ -94,8 +92,7 @@ def test_to_freeze_costs_the_same_for_many_keys():
 
 @pytest.mark.slow
 @given(st.dictionaries(st.text(), st.text(max_size=40), max_size=30), st.integers(1, 50))
-def test_a_store_comes_back_from_pieces_of_any_size(values, size):
-    """A transport cuts them as it likes."""
+def test_key_value_store_restores_from_snapshot_chunks_of_any_size(values, size):
     store, other = KeyValueStore(), KeyValueStore()
     store.values.update(values)
     data = b"".join(store.snapshot_pieces())
@@ -114,8 +111,8 @@ class Counted:
 
 
 @pytest.mark.cpython
-def test_a_large_state_is_let_go_of_in_many_steps():
-    """To free it at once takes as long as an election timeout."""
+def test_restore_frees_the_old_state_incrementally():
+    """Freeing it in one step can take as long as an election timeout."""
     store, freed = KeyValueStore(), []
     store.values.update({str(number): Counted() for number in range(5_000)})
     Counted.gone = 0
@@ -126,8 +123,7 @@ def test_a_large_state_is_let_go_of_in_many_steps():
     assert max(freed) < 500
 
 
-def test_a_store_reads_a_snapshot_without_lines():
-    """One JSON object, as one wrote them before."""
+def test_key_value_store_reads_the_legacy_single_object_snapshot():
     store = KeyValueStore()
     list(store.restore_pieces(iter([b'{"a": ', b"[1, 2]}"])))
     assert store.values == {"a": [1, 2]}
@@ -179,8 +175,7 @@ async def test_commands_are_applied_while_a_snapshot_is_taken(kind, tmp_path):
         assert again.values == {str(number): number for number in range(400)}
 
 
-async def test_a_few_large_commands_are_worth_a_snapshot(monkeypatch):
-    """The log would take as much memory as the threshold has times the largest command."""
+async def test_large_commands_trigger_a_snapshot_before_the_entry_threshold(monkeypatch):
     monkeypatch.setattr(compactor, "_LARGE", 10_000)
     storage = MemoryStorage()
     async with alone(KeyValueStore(), storage, snapshot_threshold=1_000_000) as consensus:
@@ -199,8 +194,7 @@ class Endless(KeyValueStore):
 
 
 @pytest.mark.parametrize("kind", ["memory", "durable"])
-async def test_a_node_ends_in_the_middle_of_a_snapshot(kind, tmp_path):
-    """It does not wait for the rest of a large state; what is stored is as if it had never begun."""
+async def test_closing_a_node_abandons_a_running_snapshot_and_keeps_the_log(kind, tmp_path):
     storage = MemoryStorage() if kind == "memory" else DurableStorage(tmp_path)
     async with alone(Endless(), storage, snapshot_threshold=5) as consensus:
         for number in range(20):
@@ -225,8 +219,7 @@ class Counting(MemoryStorage):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keys", [10, 20_000])
-async def test_an_entry_costs_the_same_whatever_the_size_of_the_state(keys):
-    """Snapshots are as rare as they are large: no more of them is written than of the log."""
+async def test_snapshot_bytes_written_stay_proportional_to_log_growth(keys):
     storage, machine = Counting(), KeyValueStore()
     machine.values.update({str(number): "x" * 50 for number in range(keys)})
     entries = 4_000
@@ -249,8 +242,7 @@ def entry(index):
     return Entry(1, index, b"%d" % index)
 
 
-def test_what_is_persisted_meanwhile_is_kept(tmp_path):
-    """The entries behind the snapshot, and a vote that is newer than its head."""
+def test_entries_and_votes_persisted_during_compaction_are_kept(tmp_path):
     storage = DurableStorage(tmp_path)
     storage.load()
     storage.persist(HardState(1), None, [entry(1), entry(2)])
@@ -271,8 +263,7 @@ def test_what_is_persisted_meanwhile_is_kept(tmp_path):
     found.close()
 
 
-def test_a_snapshot_that_was_replaced_cannot_be_read(tmp_path):
-    """Who is sending it hears so, and the storage goes on."""
+def test_reading_a_replaced_snapshot_raises_storage_error(tmp_path):
     storage = DurableStorage(tmp_path)
     storage.load()
     storage.persist(HardState(1), None, [entry(1), entry(2), entry(3)])
@@ -291,8 +282,7 @@ def test_a_snapshot_that_was_replaced_cannot_be_read(tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_large_state_reaches_a_new_node(tmp_path):
-    """From the disk of one to the disk of the other, in many pieces, while entries go on."""
+async def test_large_snapshot_is_transferred_to_a_new_node(tmp_path):
     config = replace(CONFIG, snapshot_threshold=50)
     async with running("a", config=config, storage=DurableStorage(tmp_path / "a")) as cluster:
         leader = await cluster.leader()

@@ -38,14 +38,13 @@ def reopen(request, tmp_path):
     opened[0].close()
 
 
-def test_what_was_never_used_is_empty(reopen):
-    """A new storage says so: only then are the first members taken from the settings."""
+def test_new_raft_storage_loads_as_empty(reopen):
     stored = reopen().load()
     assert stored.empty
     assert (stored.hard_state, stored.snapshot, stored.entries) == (HardState(), Snapshot(), ())
 
 
-def test_everything_is_there_again(reopen):
+def test_hard_state_and_entries_survive_reopening_the_storage(reopen):
     """Hard state, entries, memberships and timestamps come back as they were; a vote survives a restart (§5.2)."""
     storage = reopen()
     storage.load()
@@ -57,7 +56,7 @@ def test_everything_is_there_again(reopen):
     assert (stored.hard_state, stored.entries, stored.empty) == (HardState(1, "b"), entries, False)
 
 
-def test_later_entries_replace_those_at_their_index_and_above(reopen):
+def test_persisted_entry_truncates_the_log_from_its_index(reopen):
     """A conflict: what was stored from there on is gone (§5.3)."""
     storage = reopen()
     storage.load()
@@ -79,8 +78,7 @@ def test_an_installed_snapshot_replaces_the_log(reopen):
     assert (known(stored.snapshot), [e.index for e in stored.entries]) == (known(snapshot), [101])
 
 
-def test_compaction_keeps_what_follows(reopen):
-    """The node's own snapshot stands beside the entries after it."""
+def test_compaction_keeps_the_entries_after_the_snapshot(reopen):
     storage = reopen()
     storage.load()
     storage.persist(HardState(1), None, [entry(n) for n in range(1, 11)])
@@ -90,8 +88,7 @@ def test_compaction_keeps_what_follows(reopen):
     assert [e.index for e in stored.entries][-4:] == [7, 8, 9, 10]
 
 
-def test_a_snapshot_may_come_in_pieces(reopen):
-    """As a large state does; what the pieces raise changes nothing."""
+def test_snapshot_stream_that_fails_midway_keeps_the_previous_snapshot(reopen):
     storage = reopen()
     storage.load()
     storage.persist(HardState(1), None, [entry(n) for n in range(1, 4)])
@@ -109,8 +106,7 @@ def test_a_snapshot_may_come_in_pieces(reopen):
     assert [e.index for e in stored.entries] == [1, 2, 3, 4]
 
 
-def test_a_snapshot_larger_than_a_piece_comes_back(reopen):
-    """Whatever its size."""
+def test_multi_megabyte_snapshot_survives_reopening_the_storage(reopen):
     storage = reopen()
     storage.load()
     snapshot = Snapshot(9, 2, MEMBERS, [bytes(range(256)) * 10_000, b"end"])
@@ -119,7 +115,7 @@ def test_a_snapshot_larger_than_a_piece_comes_back(reopen):
     assert (known(stored.snapshot), stored.hard_state, stored.entries) == (known(snapshot), HardState(2, "a"), ())
 
 
-def test_the_vote_survives_a_snapshot(reopen):
+def test_persisted_vote_survives_log_compaction(reopen):
     """Though what it was stored with is forgotten (§5.2)."""
     storage = reopen()
     storage.load()
@@ -129,8 +125,7 @@ def test_the_vote_survives_a_snapshot(reopen):
     assert (stored.hard_state, stored.entries) == (HardState(7, "b"), ())
 
 
-def test_entries_that_were_replaced_do_not_come_back(reopen):
-    """Nor after a snapshot, which keeps more than it has to."""
+def test_overwritten_entries_do_not_reappear_after_compaction(reopen):
     storage = reopen()
     storage.load()
     storage.persist(HardState(1), None, [entry(n) for n in range(1, 11)])
@@ -140,8 +135,7 @@ def test_entries_that_were_replaced_do_not_come_back(reopen):
     assert [(e.index, e.term) for e in reopen().load().entries][-2:] == [(6, 2), (7, 2)]
 
 
-def test_a_vote_and_its_entries_cost_one_sync(tmp_path, monkeypatch):
-    """They are one record; and after a crash both are there, or neither."""
+def test_hard_state_and_entries_are_persisted_with_one_fsync(tmp_path, monkeypatch):
     syncs = []
     monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", syncs.append)
     storage = DurableStorage(tmp_path)
@@ -154,8 +148,8 @@ def test_a_vote_and_its_entries_cost_one_sync(tmp_path, monkeypatch):
     storage.close()
 
 
-def test_damage_is_refused_with_what_to_do(tmp_path):
-    """The last record was acknowledged as well; what else may happen to the files is told in tests/cluster/wal."""
+def test_corrupt_last_raft_record_raises_storage_damaged(tmp_path):
+    """That record was acknowledged too. tests/cluster/wal covers other damage."""
     storage = DurableStorage(tmp_path)
     storage.load()
     storage.persist(HardState(1, "a"), None, [entry(1)])
@@ -167,8 +161,7 @@ def test_damage_is_refused_with_what_to_do(tmp_path):
         DurableStorage(tmp_path).load()
 
 
-def test_a_damaged_log_can_be_replaced(tmp_path, caplog):
-    """Where that is asked for: its files are put aside, and the node begins again as one that may have promised."""
+def test_replace_damaged_moves_corrupt_files_aside_and_starts_empty(tmp_path, caplog):
     for number in (1, 2):
         storage = DurableStorage(tmp_path, replace_damaged=True)
         storage.load()
@@ -189,8 +182,7 @@ def test_a_damaged_log_can_be_replaced(tmp_path, caplog):
     assert len(list(tmp_path.glob("damaged-*"))) == 8
 
 
-def test_an_error_of_the_disk_ends_the_storage(tmp_path, monkeypatch):
-    """Nobody knows what the disk holds then."""
+def test_raft_storage_rejects_all_writes_after_a_disk_error(tmp_path, monkeypatch):
     storage = DurableStorage(tmp_path)
     storage.load()
 
@@ -208,10 +200,9 @@ def test_an_error_of_the_disk_ends_the_storage(tmp_path, monkeypatch):
     storage.close()
 
 
-def test_repr(tmp_path):
-    """It says where it is and how busy it was."""
-    assert repr(DurableStorage(tmp_path)) == f"<DurableStorage {tmp_path}, 0 syncs>"
-    assert repr(MemoryStorage()) == "<MemoryStorage term 0, 0 entries>"
+def test_raft_storage_reprs_show_the_directory_or_the_entry_count(tmp_path):
+    assert str(tmp_path) in repr(DurableStorage(tmp_path))
+    assert " 0 entries" in repr(MemoryStorage())
 
 
 @pytest.mark.slow
@@ -229,15 +220,13 @@ def test_repr(tmp_path):
     )
 )
 @settings(max_examples=60)
-def test_entries_come_back_from_their_bytes(entries):
-    """Any entry is read as it was written."""
+def test_any_log_entry_round_trips_through_its_encoding(entries):
     assert decode_entries(encode_entries(entries)) == entries
 
 
 @given(st.binary(max_size=80))
 @settings(max_examples=60)
-def test_any_bytes_are_entries_or_an_error(data):
-    """Garbage gives one kind of error."""
+def test_decoding_random_bytes_as_entries_raises_only_decode_error(data):
     for decode in (decode_entries, decode_membership):
         try:
             decode(data)

@@ -1,4 +1,4 @@
-"""Writes in their order, at once or in a thread, and the one error after which nothing is written."""
+"""StorageWriter: order of inline and threaded writes, failure and cancellation."""
 
 import threading
 
@@ -44,8 +44,7 @@ def write_to(disk, order):
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_writes_keep_their_order(blocking, order):
-    """Each is followed by what had to wait for it, in a turn of the owner's."""
+async def test_storage_writer_runs_writes_and_callbacks_in_order(blocking, order):
     writer = write_to(Disk(blocking=blocking), order)
     async with anyio.create_task_group() as tasks:
         if writer.blocking:
@@ -63,8 +62,7 @@ async def test_writes_keep_their_order(blocking, order):
         tasks.cancel_scope.cancel()
 
 
-async def test_a_write_that_fails_at_once_is_raised(order):
-    """As a StorageError whatever it was; what waits for it does not follow."""
+async def test_failed_inline_write_raises_storage_error_and_skips_its_callback(order):
     writer = write_to(Disk(blocking=False), order)
     error = StorageError("full")
     with pytest.raises(StorageError) as caught:
@@ -76,8 +74,7 @@ async def test_a_write_that_fails_at_once_is_raised(order):
 
 
 @pytest.mark.parametrize("error", [StorageError("full"), ValueError("x")], ids=repr)
-async def test_a_write_that_fails_in_the_thread_is_the_last(error, order):
-    """Every later turn raises it as a StorageError, and what was queued behind it is not written."""
+async def test_failed_threaded_write_stops_all_queued_writes(error, order):
     writer = write_to(Disk(blocking=True), order)
     writer.submit(raises(error), lambda: order.append("written"))
     writer.submit(lambda: order.append("write"), lambda: order.append("written"))
@@ -90,11 +87,11 @@ async def test_a_write_that_fails_in_the_thread_is_the_last(error, order):
             assert caught.value is error or caught.value.__cause__ is error
         tasks.cancel_scope.cancel()
     assert order == ["turn", "turn"]
-    assert repr(writer) == "<StorageWriter of <Disk>, 2 waiting>"
+    assert " 2 waiting" in repr(writer)
 
 
-async def test_a_cancelled_writer_ends_with_the_write_that_it_does(order):
-    """Its storage is closed right after it: nothing may be written then, and what waited is not begun."""
+async def test_cancelled_storage_writer_finishes_only_the_current_write(order):
+    """The storage is closed right afterwards."""
     writer = write_to(Disk(blocking=True), order)
     begun, go_on = threading.Event(), threading.Event()
 

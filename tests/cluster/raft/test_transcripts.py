@@ -1,7 +1,6 @@
-"""Small stories with all that is said in them; ``pytest tests/cluster/raft/test_transcripts.py --record`` writes
-them anew.
+"""Golden transcripts of Raft scenarios. ``pytest --record`` rewrites them.
 
-A line that begins with ``>`` is what came out; the others are commands, or comments after ``#``.
+Lines that start with ``>`` are output, those with ``#`` are comments, and the others are commands.
 """
 
 from pathlib import Path
@@ -118,8 +117,7 @@ class Story:
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_the_story_is_told_as_before(path, request):
-    """The same commands lead to the same messages, in the same order."""
+def test_raft_scenarios_produce_their_recorded_message_transcripts(path, request):
     story, lines = Story(), []
     for line in path.read_text("utf-8").splitlines():
         if line.startswith(">"):

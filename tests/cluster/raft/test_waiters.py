@@ -1,4 +1,4 @@
-"""Those who wait for their entry: each hears as soon as it is certain what became of it."""
+"""Pending proposals complete as soon as their outcome is certain."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def waiting(*places):
     return waiters, each
 
 
-async def test_entries_behind_a_later_leaders_are_gone():
+async def test_commit_in_a_later_term_drops_pending_proposals_of_earlier_terms():
     """An entry of a later term before them shows that no leader to come has them (§5.4.3)."""
     waiters, (before, same, after) = waiting((5, 2), (6, 3), (7, 2))
     waiters.reached(4, 3)
@@ -31,16 +31,14 @@ async def test_entries_behind_a_later_leaders_are_gone():
     assert len(waiters) == 0
 
 
-async def test_entries_of_the_same_term_go_on_waiting():
-    """What the same leader has appended may still be committed."""
+async def test_proposal_keeps_waiting_while_earlier_entries_of_its_term_commit():
     waiters, (waiter,) = waiting((5, 2))
     for index in range(1, 5):
         waiters.reached(index, 2)
     assert not waiter.done
 
 
-async def test_a_snapshot_in_their_place():
-    """Up to its index nobody can tell; behind it, entries of earlier terms are gone."""
+async def test_snapshot_makes_covered_proposals_unknown_and_drops_stale_ones():
     waiters, (inside, behind, later) = waiting((5, 2), (9, 2), (10, 4))
     waiters.skip_to(8, 4)
     with pytest.raises(OutcomeUnknown):

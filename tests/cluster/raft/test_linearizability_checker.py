@@ -1,4 +1,4 @@
-"""The checker of histories: it accepts what can be explained, and nothing else."""
+"""The linearizability checker that other tests rely on."""
 
 import itertools
 from random import Random
@@ -34,14 +34,12 @@ def op(kind, argument, result, called, returned):
         (True, [op("write", None, None, 0, 1), op("write", 1, None, 0, 1), op("read", None, None, 2, 3)]),
     ],
 )
-def test_known_histories(expected, operations):
-    """Small histories with known answers."""
+def test_linearizability_checker_classifies_known_histories_correctly(expected, operations):
     assert is_linearizable(operations) is expected
 
 
 @pytest.mark.parametrize(("last", "expected"), [("first", True), ("second", True), ("never written", False)])
-def test_a_dead_end_is_left_whatever_is_unknown(last, expected):
-    """What shows the order of two writes comes after a hundred of unknown outcome: their subsets are not tried."""
+def test_linearizability_checker_scales_to_100_writes_of_unknown_outcome(last, expected):
     operations = [op("write", "first", None, 0, 1), op("write", "second", None, 0, 2)]
     operations += [op("write", number, None, 3, None) for number in range(100)]
     for number in range(40):  # forty are read in the end, or the checker would take them all for one value
@@ -50,8 +48,7 @@ def test_a_dead_end_is_left_whatever_is_unknown(last, expected):
     assert is_linearizable(operations) is expected
 
 
-def test_a_dead_end_is_left_whichever_write_has_spoiled_a_swap():
-    """Each of twenty swaps has failed by any of sixty writes that nobody has read: their choices are not tried."""
+def test_linearizability_checker_scales_to_many_ambiguous_failed_swaps():
     operations = [op("write", number, None, 0, None) for number in range(60)]
     for at in range(0, 80, 4):
         operations += [op("write", "x", None, at, at + 1), op("cas", ("x", "y"), False, at + 2, at + 3)]
@@ -83,8 +80,7 @@ def by_trying_all(operations):
 
 
 @pytest.mark.parametrize(("values", "unknown"), [(2, 0.2), (2, 0.5), (4, 0.5)])
-def test_same_answer_as_trying_every_order(values, unknown):
-    """On random histories the search and the dumb search agree, with so many values and this share of no answers."""
+def test_linearizability_checker_agrees_with_brute_force(values, unknown):
     random = Random(3)
     answers = []
     for _ in range(400):

@@ -1,4 +1,4 @@
-"""The calls of Orbit-RS by themselves, and the limits that both ends of one configuration have."""
+"""The unary calls of GrpcRaftTransport, and matching server settings."""
 
 from contextlib import asynccontextmanager
 from functools import partial
@@ -67,8 +67,7 @@ async def ask_everything(transport):
         assert len(await transport.broadcast_heartbeat(NODES, HEARTBEAT)) == 2
 
 
-async def test_connections_are_kept():
-    """Inside the transport's block all calls to a node go over one connection; outside each call has its own."""
+async def test_raft_transport_reuses_connections_only_while_it_is_open():
     async with polite() as (one, first), polite() as (two, second):
         transport = GrpcRaftTransport(NodeId("a"), dict(zip(NODES, (first, second), strict=True)))
         async with transport:
@@ -82,8 +81,7 @@ async def test_connections_are_kept():
         await until(lambda: not (one.connections or two.connections))
 
 
-async def test_a_heartbeat_that_reaches_nobody(caplog):
-    """It has no answers, and a WARNING, which its repetitions have not."""
+async def test_repeated_heartbeats_to_unreachable_peers_log_one_warning(caplog):
     nobody = dict.fromkeys(NODES, f"127.0.0.1:{free_ports(1)[0]}")
     async with GrpcRaftTransport(NodeId("a"), nobody) as transport:
         for _ in range(3):
@@ -92,9 +90,7 @@ async def test_a_heartbeat_that_reaches_nobody(caplog):
     assert [record.levelname for record in caplog.records if "heartbeat failed" in record.getMessage()] == ["WARNING"]
 
 
-async def test_connections_are_kept_while_it_runs():
-    """A transport that a node runs needs no block; with the node its connections end."""
-
+async def test_running_raft_transport_keeps_its_connections_until_cancelled():
     class Nobody:
         def receive(self, message): ...
 
@@ -112,8 +108,7 @@ async def test_connections_are_kept_while_it_runs():
         await until(lambda: not server.connections)
 
 
-async def test_a_node_at_another_address():
-    """The old connection is closed, unless another node is there; the next call makes one to the new address."""
+async def test_address_change_closes_the_old_connection_once_no_peer_uses_it():
     async with polite() as (one, first), polite() as (two, second):
         async with GrpcRaftTransport(NodeId("a"), dict.fromkeys(NODES, first)) as transport:
             await ask_everything(transport)
@@ -126,8 +121,7 @@ async def test_a_node_at_another_address():
             assert len(two.connections) == 1
 
 
-async def test_a_node_that_was_away():
-    """The kept connection is made anew by the first call after the node is back: no call waits for a backoff."""
+async def test_raft_transport_reconnects_promptly_when_a_peer_returns():
     async with GrpcRaftTransport(NodeId("a"), {}, config=TransportConfig(retry_backoff_initial=0.01)) as transport:
         async with polite() as (_, address):
             transport.update_node_address(NODES[0], address)
@@ -144,8 +138,7 @@ async def test_a_node_that_was_away():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("config", [None, TransportConfig(), TransportConfig(max_message_size=6 * MIB)])
-async def test_one_configuration_has_one_limit(config):
-    """A Raft server takes what a transport of the same config sends, to the byte, with the default as with another."""
+async def test_raft_server_enforces_max_message_size_to_the_byte(config):
     size = (config or TransportConfig()).max_message_size
     consensus = RaftConsensus(NodeId("b"), [NodeId("b")], RaftConfig())
     async with consensus, anyio.create_task_group() as tasks:
@@ -168,8 +161,7 @@ async def test_one_configuration_has_one_limit(config):
 
 
 @pytest.mark.slow
-async def test_a_server_with_tls(site):
-    """It lets in whom its config does, and its interceptors see who that is; the address is one for TLS."""
+async def test_mtls_raft_server_admits_only_clients_with_a_certificate(site):
     callers = []
 
     async def note(call, proceed):
@@ -196,16 +188,14 @@ async def test_a_server_with_tls(site):
         tasks.cancel_scope.cancel()
 
 
-async def test_a_config_and_settings():
-    """One of them says it."""
+async def test_raft_server_rejects_config_together_with_settings():
     consensus = RaftConsensus(NodeId("b"), [NodeId("b")], RaftConfig())
     with pytest.raises(ConfigurationError, match="not both"):
         await start_raft_server(consensus, "127.0.0.1:0", config=TransportConfig(), settings=ServerSettings())
 
 
 @given(interval=st.none() | st.floats(0.1, 1e6), size=st.integers(1, 2**31))
-def test_settings_that_match(interval, size):
-    """The size holds both ways, and what such clients send as pings is permitted with a third to spare."""
+def test_matching_server_settings_permit_the_clients_message_size_and_pings(interval, size):
     config = TransportConfig(max_message_size=size, keep_alive_interval=interval)
     settings, channel = ServerSettings.matching(config), config.channel_settings()
     assert (settings.max_receive_message, settings.max_send_message) == (size, size)
@@ -214,8 +204,7 @@ def test_settings_that_match(interval, size):
     assert settings.keepalive.permit_without_calls
 
 
-async def test_a_node_of_transactions():
-    """It says what its server is set to, by its own transport or by that of the pool that it is given."""
+async def test_transaction_node_derives_server_settings_from_its_transport_or_pool():
     resolver = StaticNodeResolver([NodeInfo(NodeId("n1"), "n1", 1)], local=NodeId("n1"))
     config = TransportConfig(max_message_size=5)
     for options in ({"transport": config}, {"pool": ConnectionPool(config)}):

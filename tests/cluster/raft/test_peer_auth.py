@@ -1,4 +1,4 @@
-"""Who may speak to a node of Raft: by the number of its cluster, by name, by certificate. And what nobody may say."""
+"""Authentication of Raft peers by cluster ID, secret and certificate, and validation of their messages."""
 
 import json
 from contextlib import asynccontextmanager
@@ -55,8 +55,7 @@ async def status(call):
 
 
 @pytest.mark.slow
-async def test_a_leader_that_a_node_has_never_heard_of():
-    """Whoever has the log may lead; whoever only has the name of a member may not."""
+async def test_leader_is_accepted_by_its_cluster_id_and_not_by_its_name():
     async with running("abc") as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -76,8 +75,8 @@ async def test_a_leader_that_a_node_has_never_heard_of():
                 assert (node.consensus.get_current_term() == term) is (expected is None)
 
 
-async def test_one_call_speaks_for_one_node():
-    """The answers for another would go to whoever takes its name."""
+async def test_raft_stream_rejects_messages_from_a_second_sender():
+    """Otherwise a peer could receive the responses meant for another node."""
     async with running("abc") as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -93,8 +92,7 @@ async def test_one_call_speaks_for_one_node():
             assert caught.value.status is Status.INVALID_ARGUMENT
 
 
-async def test_answers_of_another_node_are_none():
-    """Two nodes have changed their places: nobody takes the one's word for the other's."""
+async def test_leader_reconnects_when_the_wrong_node_responds_at_an_address():
     async with running("abc") as cluster:
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
@@ -141,8 +139,7 @@ NODES = ["default:a", "default:b"]
     ],
     ids=lambda members: json.dumps(members)[:40],
 )
-async def test_members_that_no_cluster_can_have(members):
-    """Whoever says them is told, though he has the log; the node that was told them goes on."""
+async def test_invalid_membership_in_an_append_or_snapshot_is_rejected(members):
     data = json.dumps(members).encode()
     with pytest.raises(DecodeError, match="invalid membership"):
         decode_membership(data)
@@ -159,8 +156,7 @@ async def test_members_that_no_cluster_can_have(members):
 
 
 @pytest.mark.parametrize("data", [b"[" * 100_000, b"{", b"\xff"])
-async def test_what_is_no_json(data):
-    """However deep it is."""
+async def test_malformed_json_membership_or_command_raises_decode_error(data):
     for decode in (decode_membership, decode_command):
         with pytest.raises(DecodeError):
             decode(data)
@@ -175,14 +171,13 @@ async def test_what_is_no_json(data):
         {"CoordinatorAssignment": {"transaction_id": 1, "coordinator": {"key": "a"}}},
     ],
 )
-async def test_commands_of_the_wrong_types(command):
-    """A state machine gets names that are text."""
+async def test_raft_command_with_a_non_string_name_fails_to_decode(command):
     with pytest.raises(DecodeError, match="expected a string"):
         decode_command(json.dumps(command).encode())
 
 
-async def test_what_others_could_not_read_is_not_proposed():
-    """They would refuse the entry, and all that come after it, for ever."""
+async def test_unprintable_or_overlong_node_name_is_rejected_before_proposing():
+    """Followers would reject that entry and all later ones."""
     async with running("a") as cluster:
         leader = await cluster.leader()
         for node, address in ((NodeId("b\n"), "b:1"), (NodeId("b" * 2_000), "b:1")):
@@ -193,8 +188,7 @@ async def test_what_others_could_not_read_is_not_proposed():
         RaftConsensus(NodeId("a\0"), [NodeId("a\0")])
 
 
-async def test_terms_that_fall_are_no_log():
-    """Entries of a later term than their leader's, or than those behind them."""
+async def test_append_with_decreasing_or_future_entry_terms_is_rejected():
     async with running("a") as cluster:
         node = await cluster.leader()
         async with colleague(node) as (stub, metadata):
@@ -208,8 +202,7 @@ async def test_terms_that_fall_are_no_log():
 # --- by a proof ----------------------------------------------------------------------------------
 
 
-async def test_a_secret_is_given_once():
-    """To the consensus: its transport and its server go by it."""
+async def test_secret_given_to_consensus_secures_its_transport_and_server():
     security = ClusterSecurity(secret=SECRET)
     async with running("abc", security=security) as cluster:
         leader = await cluster.leader()
@@ -223,8 +216,7 @@ async def test_a_secret_is_given_once():
 
 
 @pytest.mark.slow
-async def test_a_certificate_is_that_of_one_node(tmp_path):
-    """The authority has signed a web shop's too: that is no node, whatever it says, and has the log or not."""
+async def test_non_member_certificate_from_the_cluster_ca_cannot_send_raft_messages(tmp_path):
     authority = Authority()
     ca = tmp_path / "ca.crt"
     ca.write_bytes(authority.pem)
@@ -250,8 +242,7 @@ async def test_a_certificate_is_that_of_one_node(tmp_path):
         await leader.kv.put("x", 2)
 
 
-async def test_hosts_that_are_believed():
-    """Nodes of Orbit-RS prove nothing: those of a network that is trusted may speak for members."""
+async def test_trusted_network_may_send_raft_messages_only_under_member_names():
     security = ClusterSecurity(secret=SECRET, trusted=["127.0.0.0/8"])
     async with running("abc", security=security) as cluster:
         leader = await cluster.leader()
@@ -268,8 +259,7 @@ async def test_hosts_that_are_believed():
 # --- settings ------------------------------------------------------------------------------------
 
 
-async def test_one_security_for_a_node():
-    """What does not go together is told where it is given, or at the start."""
+async def test_conflicting_raft_security_settings_are_rejected():
     node, security = NodeId("a"), ClusterSecurity(secret=SECRET)
     with pytest.raises(ConfigurationError, match="not both"):
         GrpcRaftTransport(node, {}, tls=TlsConfig(), security=security)
@@ -296,8 +286,7 @@ async def test_one_security_for_a_node():
             await consensus.start(GrpcRaftTransport(node, {NodeId("b"): "http://b:1"}))
 
 
-async def test_a_transport_of_its_own_may_have_the_same(caplog):
-    """One that also makes calls before it runs."""
+async def test_open_transport_with_the_same_security_as_its_node_is_accepted(caplog):
     node, security = NodeId("a"), ClusterSecurity(secret=SECRET)
     async with RaftConsensus(node, [node], security=security) as consensus, anyio.create_task_group() as tasks:
         async with GrpcRaftTransport(node, {}, security=security) as transport:
@@ -311,15 +300,13 @@ async def test_a_transport_of_its_own_may_have_the_same(caplog):
 
 
 @pytest.mark.parametrize("security", [None, ClusterSecurity(secret=SECRET)])
-async def test_what_is_open_is_said(security, caplog):
-    """Once, for a server that others than this machine reach."""
+async def test_raft_server_on_a_public_address_warns_only_without_security(security, caplog):
     consensus = RaftConsensus(NodeId("a"), [NodeId("a")], security=security)
     async with Server([RaftService(consensus)]) as server:
         await server.listen("0.0.0.0:0")
     assert ("accepts any peer" in caplog.text) is (security is None)
 
 
-def test_nobody_is_a_membership():
-    """It is written as nothing, and read back as it was written once."""
+def test_empty_membership_encodes_as_no_bytes():
     assert encode_membership(Membership()) == b""
     assert decode_membership(b"{}") is None

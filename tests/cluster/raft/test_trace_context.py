@@ -1,4 +1,4 @@
-"""What observers of a proposer say to those of other nodes."""
+"""Propagation of trace context with log entries."""
 
 import pytest
 
@@ -18,27 +18,24 @@ def sent(*entries, packed=True):
 
 
 @pytest.mark.parametrize("packed", [True, False])
-def test_it_travels_with_its_entry(packed):
-    """In the form that every node reads, so that one which does not know the field has the entry all the same."""
+def test_trace_context_is_replicated_with_its_log_entry(packed):
+    """Such entries are not packed, so a node that does not know the field can read them."""
     message, entries = sent(PLAIN, TRACED, packed=packed)
     assert entries == (PLAIN, TRACED)
     assert [entry.context for entry in entries] == [(), TRACE]
     assert message.packed_entries == b""
 
 
-def test_entries_without_it_are_packed():
-    """Nothing is larger on the wire where nobody observes."""
+def test_entries_without_trace_context_use_the_packed_encoding():
     message, entries = sent(PLAIN)
     assert (message.entries, entries) == ([], (PLAIN,))
 
 
-def test_it_is_not_stored():
-    """After a restart nobody follows the entry any more."""
+def test_trace_context_of_an_entry_is_not_persisted():
     assert [entry.context for entry in decode_entries(encode_entries([TRACED]))] == [()]
 
 
-def test_too_much_of_it_is_left_out():
-    """And the entry comes as it is."""
+def test_oversized_trace_context_is_dropped_from_the_entry():
     long = Entry(1, 1, b'"a"', None, 5, (("baggage", "x" * 5_000),))
     _, [entry] = sent(long)
     assert (entry, entry.context) == (long, ())

@@ -1,4 +1,4 @@
-"""Whose word counts towards a majority, in the core and on the wire."""
+"""Quorum eligibility of members that persist no log, or that started with an empty one."""
 
 from dataclasses import replace
 
@@ -23,6 +23,7 @@ from orbit_net.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     Entry,
+    HardState,
     Membership,
     RaftConfig,
     Role,
@@ -73,8 +74,7 @@ def yes(sender, match, *, keeps_log, context=0):
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_a_vote_without_a_log_does_not_count(pre_vote):
-    """Neither for nor against: the candidate goes on waiting, until somebody who keeps a log answers."""
+def test_vote_from_a_member_without_a_log_is_not_counted(pre_vote):
     a = stood() if not pre_vote else node()
     while pre_vote and a.core.role is not Role.PRE_CANDIDATE:
         a.core.tick()
@@ -86,8 +86,7 @@ def test_a_vote_without_a_log_does_not_count(pre_vote):
     assert a.core.role is not role
 
 
-def test_a_vote_of_a_trusted_member_counts():
-    """A setting says so."""
+def test_vote_from_a_trusted_member_without_a_log_is_counted():
     a = stood(replace(CONFIG, trusted=frozenset("x")))
     step(a, VoteResponse(1, "x", "a", True, keeps_log=False))
     assert a.core.role is Role.LEADER
@@ -95,8 +94,8 @@ def test_a_vote_of_a_trusted_member_counts():
 
 
 @pytest.mark.parametrize("trusted", ["", "x"])
-def test_a_candidate_without_a_log_gets_no_vote(trusted):
-    """Its term is taken over all the same, or it would never follow anybody again."""
+def test_candidate_without_a_log_gets_no_vote_unless_trusted(trusted):
+    """Its term is still adopted, or it would never follow a leader again."""
     a = node(replace(CONFIG, trusted=frozenset(trusted)))
     [answer] = step(a, VoteRequest(4, "x", "a", 0, 0, keeps_log=False))
     assert (answer.granted, a.core.term, a.core.vote) == (bool(trusted), 4, trusted or None)
@@ -105,8 +104,7 @@ def test_a_candidate_without_a_log_gets_no_vote(trusted):
 # --- acknowledgements ----------------------------------------------------------------------------
 
 
-def test_an_acknowledgement_without_a_log_does_not_commit():
-    """What x says it has is on one node of three."""
+def test_acknowledgement_from_a_member_without_a_log_does_not_commit():
     a = led()
     index = a.core.propose(b"1")
     step(a, yes("x", index, keeps_log=False))
@@ -116,16 +114,15 @@ def test_an_acknowledgement_without_a_log_does_not_commit():
     assert a.core.log.commit == index
 
 
-def test_an_acknowledgement_of_a_trusted_member_commits():
-    """As that of any other member."""
+def test_acknowledgement_from_a_trusted_member_without_a_log_commits():
     a = led(replace(CONFIG, trusted=frozenset("x")))
     index = a.core.propose(b"1")
     step(a, yes("x", index, keeps_log=False))
     assert a.core.log.commit == index
 
 
-def test_a_read_is_not_confirmed_without_a_log():
-    """Who votes twice may have elected another leader since."""
+def test_member_without_a_log_cannot_confirm_a_read():
+    """It may have voted twice and elected another leader."""
     a = led()
     step(a, yes("b", 1, keeps_log=True))
     a.core.read_index(7)
@@ -136,8 +133,7 @@ def test_a_read_is_not_confirmed_without_a_log():
     assert [read.token for read in a.core.ready().reads] == [7]
 
 
-def test_a_leader_steps_down_when_only_members_without_a_log_answer():
-    """Check-quorum counts promises too, so that callers go elsewhere."""
+def test_leader_steps_down_when_only_members_without_a_log_respond():
     a = led()
     for _ in range(3 * CONFIG.election_ticks):
         step(a, yes("x", 1, keeps_log=False))
@@ -146,8 +142,7 @@ def test_a_leader_steps_down_when_only_members_without_a_log_answer():
     assert a.core.role is not Role.LEADER
 
 
-def test_entries_go_on_to_a_member_without_a_log():
-    """It hears of everything, in order, though nothing is counted."""
+def test_leader_keeps_replicating_to_a_member_without_a_log():
     a = led()
     for number in range(20):
         sent = a.core.propose(b"%d" % number)
@@ -164,8 +159,7 @@ def test_leadership_is_not_handed_to_a_member_without_a_log():
         a.core.transfer_leadership("x")
 
 
-def test_a_refusal_without_a_log_moves_what_is_sent_next():
-    """And nothing else; a member that begins to keep a log is brought up to date from what it really has."""
+def test_member_that_starts_persisting_a_log_is_resent_all_entries():
     a = led()
     for number in range(3):
         a.core.propose(b"%d" % number)
@@ -179,8 +173,7 @@ def test_a_refusal_without_a_log_moves_what_is_sent_next():
 
 
 @pytest.mark.parametrize("state", list(Replication))
-def test_following_moves_the_window(state):
-    """What is acknowledged leaves the window, what is not stays, and ``match`` does not move."""
+def test_uncounted_acknowledgement_frees_the_inflight_window_but_not_match(state):
     progress = Progress(1, 3)
     if state is Replication.SNAPSHOT:
         progress.sent_snapshot(4)
@@ -199,8 +192,7 @@ def test_following_moves_the_window(state):
 # --- no majority that keeps a log ----------------------------------------------------------------
 
 
-def test_without_a_majority_that_keeps_a_log_everything_is_refused_with_the_names():
-    """At once, on a node that cannot be elected as well as on a leader, for proposals, changes and reads."""
+def test_requests_fail_naming_the_logless_members_when_quorum_is_impossible():
     a = stood(members="axy")
     with pytest.raises(NotLeader):
         a.core.propose(b"1")  # nothing is known of them yet
@@ -217,8 +209,7 @@ def test_without_a_majority_that_keeps_a_log_everything_is_refused_with_the_name
             verb()
 
 
-def test_a_leader_without_a_log_is_not_where_callers_are_sent():
-    """NotLeader would send them to a node that takes nothing."""
+def test_callers_are_not_redirected_to_a_leader_without_a_log():
     a = node()
     step(a, VoteRequest(1, "x", "a", 0, 0, keeps_log=False))
     step(a, AppendEntriesRequest(1, "x", "a", 0, 0))
@@ -234,8 +225,7 @@ answers = st.lists(
 
 @pytest.mark.slow
 @given(answers, st.frozensets(st.sampled_from(NAMES[1:])))
-def test_only_promises_of_a_majority_commit(given_answers, trusted):
-    """The commit index is what three of five keep, whoever else says what, in any order."""
+def test_commit_index_is_the_majority_of_durable_acknowledgements(given_answers, trusted):
     a = stood(replace(CONFIG, trusted=trusted), NAMES)
     for name in "bc":
         step(a, VoteResponse(1, name, "a", True))
@@ -254,8 +244,7 @@ def test_only_promises_of_a_majority_commit(given_answers, trusted):
 
 @pytest.mark.slow
 @given(st.frozensets(st.sampled_from(NAMES), min_size=1), st.frozensets(st.sampled_from(NAMES)))
-def test_a_majority_is_possible_while_enough_voters_keep_a_log(voters, logless):
-    """More than half of the voters."""
+def test_quorum_is_possible_only_while_most_voters_persist_a_log(voters, logless):
     promises = QuorumEligibility(frozenset())
     for name in logless:
         assert not promises.counts(VoteResponse(1, name, "a", True, keeps_log=False))
@@ -265,8 +254,7 @@ def test_a_majority_is_possible_while_enough_voters_keep_a_log(voters, logless):
 # --- on the wire ---------------------------------------------------------------------------------
 
 
-def test_what_has_none_of_our_fields_promises_nothing():
-    """An answer, and a candidacy, as a node of Orbit-RS writes them."""
+def test_raft_message_without_extension_fields_marks_its_sender_as_logless():
     request = AppendEntriesRequest(1, "a", "x", 0, 0, (Entry(1, 1, b"1"),))
     acknowledgement = AppendEntriesResponseProto(term=1, success=True, follower_id="x", last_log_index=1)
     assert not append_response_from_proto(acknowledgement, "a", request).keeps_log
@@ -275,8 +263,7 @@ def test_what_has_none_of_our_fields_promises_nothing():
 
 
 @pytest.mark.parametrize("keeps_log", [False, True])
-def test_ours_says_so(keeps_log):
-    """What goes over the wire comes out as it was."""
+def test_keeps_log_flag_round_trips_through_protobuf(keeps_log):
     vote = VoteRequest(1, "default:b", "a", 0, 0, keeps_log=keeps_log)
     assert vote_from_proto(vote_to_proto(vote), "a") == vote
     answer = VoteResponse(1, "default:b", "a", False, keeps_log=keeps_log)
@@ -285,8 +272,7 @@ def test_ours_says_so(keeps_log):
     assert append_response_from_proto(append_response_to_proto(acknowledgement), "a") == acknowledgement
 
 
-def test_trusted_nodes_are_named_as_nodes():
-    """The core gets their text; what is no node is refused."""
+def test_raft_config_trusted_accepts_only_node_ids():
     assert RaftConfig(trusted=[NodeId("x")]).in_ticks().trusted == {"default:x"}
     for wrong in ("default:x", ["x"], None):
         with pytest.raises(ConfigurationError, match=r"RaftConfig\.trusted"):
@@ -300,8 +286,231 @@ def test_higher_term_deposes_the_leader_only_if_the_member_keeps_a_log(keeps_log
     assert leader.role is role
 
 
-def test_heartbeat_of_a_leader_without_a_log_marks_it():
+def test_proposal_is_dropped_after_a_heartbeat_from_a_logless_leader():
     core = Net(3)["a"]
     core.step(AppendEntriesRequest(5, "b", "a", 0, 0, keeps_log=False))
     with pytest.raises(ProposalDropped, match="leader b"):
         core.propose(b"1")
+
+
+def stand(net, name, ticks=200):
+    """Let time pass on one node, so that it stands for election whenever it may; return whether it leads."""
+    net.tick(ticks, name)
+    return net[name].role is Role.LEADER
+
+
+def new(net):
+    """Return who believes that its log is new."""
+    return {name for name, node in net.nodes.items() if node.core.newcomer}
+
+
+def written(net, *commands):
+    """Elect a and have it write; return the core of a."""
+    core = net.elect("a")
+    for command in commands:
+        core.propose(command)
+    net.settle()
+    return core
+
+
+# --- a new cluster -------------------------------------------------------------------------------
+
+
+def test_all_founding_members_count_for_quorum_after_the_first_election():
+    net = Net(3)
+    net.found()
+    core = net.elect("a")
+    net.tick(CONFIG.heartbeat_ticks)
+    assert new(net) == set()
+    assert (core.log.last_index, core.log.commit) == (1, 1)
+    assert core.promises.newcomers == set()
+
+
+def test_majority_bootstraps_a_cluster_and_a_late_founder_catches_up():
+    net = Net(3)
+    net.found()
+    net.isolate("c")
+    assert stand(net, "a", ticks=250)  # a silent peer is waited for during 20 election timeouts
+    core = written(net, b"1", b"2")
+    assert (core.log.commit, new(net)) == (3, {"c"})
+    net.heal()
+    net.tick(CONFIG.heartbeat_ticks * 3)
+    assert new(net) == set()
+    assert core.log.last_index == 3
+
+
+def test_cluster_still_bootstraps_after_its_first_candidate_disappears():
+    net = Net(3)
+    net.found()
+    core = net["a"]
+    core.step(TimeoutNow(0, "a", "a"))
+    [request, _] = net.nodes["a"].collect()
+    net["b"].step(request)
+    [vote] = net.nodes["b"].collect()
+    assert vote.granted
+    net.isolate("a")
+    assert stand(net, "c", ticks=250)
+    assert net["c"].log.commit == 1
+
+
+# --- a disk is lost ------------------------------------------------------------------------------
+
+
+def test_wiped_node_cannot_help_elect_a_leader_that_lacks_a_committed_entry():
+    net = Net(3)
+    net.elect("a")
+    net.isolate("b")
+    core = written(net, b"precious")
+    assert core.log.commit == 2
+    net.nodes["c"].wipe()
+    net.heal()
+    net.isolate("a")
+    assert not stand(net, "b")
+    assert not stand(net, "c")
+    net.heal()
+    assert stand(net, "a")
+    net.tick(30)
+    assert [net.nodes[name].applied[-1] for name in "abc"] == [b"precious"] * 3
+    assert new(net) == set()
+
+
+def test_wiped_node_does_not_count_for_commit_until_it_has_caught_up():
+    net = Net(3)
+    core = written(net, b"1", b"2")
+    net.nodes["c"].wipe()
+    net.isolate("b")
+    core.propose(b"3")
+    net.settle()
+    net.tick(CONFIG.heartbeat_ticks)
+    assert core.progress["c"].match == core.log.last_index
+    assert (core.log.commit, core.promises.newcomers, new(net)) == (3, {"c"}, {"c"})
+    with pytest.raises(ProposalDropped):
+        core.transfer_leadership("c")
+    net.heal()
+    net.tick(CONFIG.heartbeat_ticks * 2)
+    assert (core.log.commit, core.promises.newcomers, new(net)) == (core.log.last_index, set(), set())
+    net.isolate("b")
+    core.propose(b"4")
+    net.settle()
+    assert core.log.commit == core.log.last_index
+
+
+def test_wiped_node_catches_up_from_a_snapshot_after_compaction():
+    net = Net(3)
+    core = written(net, b"1", b"2", b"3")
+    net.nodes["a"].compact()
+    net.nodes["c"].wipe()
+    net.tick(30)
+    assert net["c"].log.snapshot.index == 4
+    assert new(net) == set()
+    assert core.promises.newcomers == set()
+
+
+def test_wiped_node_cannot_help_a_deposed_leader_commit():
+    """c has voted for b in a later term and loses its disk: a, of the term before, must not commit with it."""
+    net = Net(3)
+    core = written(net, b"1")
+    net.isolate("a")
+    net.tick(CONFIG.election_ticks, "c")
+    assert stand(net, "b")
+    net["b"].propose(b"2")
+    net.settle()
+    net.nodes["c"].wipe()
+    net.cut = {(x, y) for x, y in [("a", "b"), ("b", "a"), ("b", "c"), ("c", "b")]}
+    core.propose(b"3")
+    net.tick(CONFIG.election_ticks - 1, "a")
+    assert core.progress["c"].match == core.log.last_index
+    assert core.log.commit == 2
+
+
+def test_two_node_cluster_survives_the_loss_of_one_disk():
+    net = Net(2)
+    written(net, b"1")
+    net.nodes["a"].wipe()
+    assert not stand(net, "a")
+    assert stand(net, "b")
+    net.tick(CONFIG.heartbeat_ticks * 3)
+    assert new(net) == set()
+    assert net.nodes["a"].applied == [b"1"]
+    assert net["b"].log.commit == net["b"].log.last_index
+
+
+def test_late_acknowledgements_from_before_a_disk_wipe_are_ignored():
+    net = Net(3)
+    core = written(net, b"1")
+    net.isolate("b")
+    late = []
+    for _ in range(2):
+        late += [AppendEntriesResponse(core.term, "c", "a", True, 2, log_id=net.nodes["c"].log_id, newcomer=bool(late))]
+        net.nodes["c"].wipe()
+        net.tick(CONFIG.heartbeat_ticks)
+    core.propose(b"2")
+    core.progress["c"].match = 0
+    for answer in late:
+        core.step(answer)
+    assert core.progress["c"].match == 0
+    assert core.promises.newcomers == {"c"}
+    net.heal()
+    net.tick(30)
+    assert (new(net), core.log.commit) == (set(), core.log.last_index)
+
+
+def test_leader_stops_tracking_a_wiped_member_once_it_is_removed():
+    net = Net(3)
+    core = written(net, b"1")
+    net.nodes["c"].wipe()
+    net.settle()
+    net.isolate("c")
+    net.tick(CONFIG.heartbeat_ticks, "a")
+    net.heal()
+    net.tick(1)
+    core.promises.update("c", newcomer=True)
+    core.propose_membership(Membership.of("ab"))
+    net.settle()
+    net.isolate("c")
+    net.tick(CONFIG.election_ticks * 3)
+    assert "c" not in core.progress
+    assert core.promises.newcomers == set()
+
+
+# --- a node that joins ---------------------------------------------------------------------------
+
+
+def test_new_learner_counts_as_caught_up_only_after_a_heartbeat_round():
+    net = Net(3)
+    net.elect("b")
+    core = written(net, b"1")
+    net.add("d")
+    net.nodes["d"].wipe(Membership())
+    core.propose_membership(Membership.of("abc", "d"))
+    net.settle()
+    assert not core.electorate.has_caught_up("d")
+    net.tick(CONFIG.heartbeat_ticks)
+    assert core.electorate.has_caught_up("d")
+    assert new(net) == set()
+
+
+@pytest.mark.parametrize("trusted", ["", "b"])
+def test_node_without_membership_votes_only_for_a_trusted_candidate(trusted):
+    node = Node("a", Membership(), replace(CONFIG, trusted=frozenset(trusted)))
+    node.wipe()
+    node.core.step(VoteRequest(1, "b", "a", 0, 0))
+    [answer] = node.collect()
+    assert answer.granted is bool(trusted)
+    node.core.step(AppendEntriesRequest(1, "b", "a", 0, 0))
+    node.collect()
+    assert node.hard_state == HardState(1, "b", newcomer=not trusted)
+
+
+def test_wiped_node_learns_the_membership_from_the_first_log_entry():
+    """Otherwise no node would campaign once all had been wiped in turn."""
+    net = Net(3)
+    core = written(net, b"x")
+    for name in "bc":
+        net.nodes[name].wipe(Membership())
+        net.tick(5 * CONFIG.heartbeat_ticks, "a")
+    assert core.log.base == 0
+    assert [net[name].log.membership for name in "bc"] == [net.membership] * 2
+    net.isolate("a")
+    net.tick(60, "b", "c")
+    assert net.leader().id in "bc"

@@ -1,4 +1,4 @@
-"""However a state machine, a handler, a storage or a transport ends: who is told, and what lives on."""
+"""Exceptions of state machines, event handlers, storage and transports, and calls on a stopped node."""
 
 from contextlib import asynccontextmanager
 
@@ -140,8 +140,7 @@ def bad(value="bad"):
 
 
 @pytest.mark.parametrize("name", CONTAINED)
-async def test_what_apply_raises_is_its_proposals(name, caplog):
-    """An Exception as it is, anything else as a RaftError with one record; the log goes on, and so does the node."""
+async def test_exception_in_apply_fails_only_that_proposal(name, caplog):
     machine = Machine()
     machine.where, machine.raised = "apply", await ending(name)
     async with alone(machine) as consensus:
@@ -160,8 +159,7 @@ async def test_what_apply_raises_is_its_proposals(name, caplog):
 
 
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type"])
-async def test_a_snapshot_that_cannot_be_taken_is_tried_again_later(name, caplog):
-    """One record for each try, and one try for each ``snapshot_threshold`` entries; proposals go on."""
+async def test_failed_snapshot_is_logged_and_retried_while_proposals_continue(name, caplog):
     machine = Machine()
     machine.where, machine.given = "snapshot", "text"
     if name != "wrong type":
@@ -178,8 +176,7 @@ async def test_a_snapshot_that_cannot_be_taken_is_tried_again_later(name, caplog
 
 
 @pytest.mark.parametrize("name", CONTAINED)
-async def test_a_snapshot_that_cannot_be_restored_stops_the_node(name, caplog):
-    """The state is of no moment of the log: all who wait are told, and the block stays whole."""
+async def test_failed_snapshot_restore_stops_the_node(name, caplog):
     machine = Machine()
     machine.where, machine.raised = "restore", await ending(name)
     errors = []
@@ -207,8 +204,7 @@ async def test_a_snapshot_that_cannot_be_restored_stops_the_node(name, caplog):
 
 
 @pytest.mark.parametrize("name", ["exception", "exception of ours", "refusal"])
-async def test_other_nodes_do_not_hear_how_a_machine_failed(name, caplog):
-    """Neither the text nor the kind of its exception: this node has stopped, and its log has the traceback."""
+async def test_state_machine_failure_details_are_not_sent_to_peers(name, caplog):
     machine = Machine()
     machine.where, machine.raised = "restore", await ending(name)
     members = encode_membership(Membership.of(["default:a", "default:b", "default:c"]))
@@ -226,8 +222,7 @@ async def test_other_nodes_do_not_hear_how_a_machine_failed(name, caplog):
 
 
 @pytest.mark.parametrize("name", [*CONTAINED, "no coroutine"])
-async def test_what_a_handler_raises_is_logged_and_the_others_are_told(name, caplog):
-    """Each of the events that it fails on is a record; the next handler hears all."""
+async def test_failing_raft_event_handler_is_logged_and_other_handlers_still_run(name, caplog):
     error = None if name == "no coroutine" else await ending(name)
     heard = []
 
@@ -251,8 +246,7 @@ async def test_what_a_handler_raises_is_logged_and_the_others_are_told(name, cap
 
 @pytest.mark.parametrize("name", CONTAINED)
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_what_a_storage_raises_stops_the_node(blocking, name, caplog):
-    """Whatever it is, nobody knows what is stored: a StorageError for all who wait, one record, a whole block."""
+async def test_any_storage_exception_stops_the_raft_node_with_storage_error(blocking, name, caplog):
     storage = Storage(blocking)
     async with alone(storage=storage) as consensus:
         storage.raised = await ending(name)
@@ -267,8 +261,7 @@ async def test_what_a_storage_raises_stops_the_node(blocking, name, caplog):
 
 @pytest.mark.parametrize("name", CONTAINED)
 @pytest.mark.parametrize("where", ["send", "update_node_address"])
-async def test_a_transport_that_fails_loses_a_message(where, name, caplog):
-    """The node goes on, and each failure is logged."""
+async def test_raft_node_keeps_committing_when_its_transport_raises(where, name, caplog):
     transport = Transport(where, await ending(name))
     async with alone(transport=transport) as consensus:
         change = consensus.add_node(NodeId("b"), "b:1", learner=True, timeout=40)
@@ -280,8 +273,7 @@ async def test_a_transport_that_fails_loses_a_message(where, name, caplog):
 
 @pytest.mark.parametrize("error", PROGRAM)
 @pytest.mark.parametrize("where", ["apply", "snapshot", "restore", "handler", "persist", "write", "send", "run"])
-async def test_the_programs_own_leaves_the_block_once(where, error):
-    """As itself, not in a group, after the storage is closed; those who wait are told that the node has stopped."""
+async def test_exit_exception_in_a_raft_callback_propagates_after_storage_closes(where, error):
     raised, machine, ends = error(), Machine(), []
     machine.raised = raised
     transport, storage = Transport(where, raised), Storage(where == "write")
@@ -337,8 +329,7 @@ CALLS = {
 
 @pytest.mark.parametrize("state", ["new", "entered", "left unstarted", "left", "failed"])
 @pytest.mark.parametrize("name", CALLS)
-async def test_who_asks_a_node_that_takes_no_part_is_told_at_once(name, state):
-    """A ConfigurationError before it was started, a RaftError after it has stopped; nobody waits for a timeout."""
+async def test_calls_on_an_unstarted_or_stopped_raft_node_fail_immediately(name, state):
     storage = Storage(blocking=False)
     consensus = RaftConsensus(NodeId("a"), [NodeId("a")], CONFIG, state_machine=Machine(), storage=storage)
     kind = RaftError if state in ("left", "failed") else ConfigurationError
@@ -380,8 +371,7 @@ async def test_who_asks_a_node_that_takes_no_part_is_told_at_once(name, state):
 
 
 @pytest.mark.parametrize("name", [*CALLS, "wait_stopped"])
-async def test_who_waits_when_the_block_is_left_is_told(name):
-    """Nothing waits longer than the node; ``wait_stopped`` returns."""
+async def test_closing_a_raft_node_wakes_every_waiting_caller(name):
     ends = []
 
     async def ask(consensus):
@@ -406,8 +396,7 @@ async def test_who_waits_when_the_block_is_left_is_told(name):
 
 @pytest.mark.parametrize("where", ["step", "tick", "ready", "advance", "compact", "addresses"])
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_a_defect_ends_the_node_and_not_its_program(where, blocking, monkeypatch, caplog):
-    """Whatever raises, wherever: it is the node's failure, one record, and for all who wait an error."""
+async def test_internal_error_stops_the_raft_node_but_not_the_process(where, blocking, monkeypatch, caplog):
     storage = Storage(blocking)
 
     def fail(*anything, **options):
@@ -431,8 +420,7 @@ async def test_a_defect_ends_the_node_and_not_its_program(where, blocking, monke
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_busy_need_not_hear_of_lost_messages():
-    """As many intentions wait as there may: a connection that ends then ends nothing else."""
+async def test_unreachable_report_is_harmless_when_the_proposal_queue_is_full():
     async with alone(nodes="abc") as consensus:
         waiters = []
         with pytest.raises(ProposalDropped, match="4096"):

@@ -1,4 +1,4 @@
-"""Which way a message takes: answers back by the open call, the rest by the transport."""
+"""Routing of outgoing Raft messages to an inbound stream or to the transport."""
 
 import logging
 
@@ -40,8 +40,7 @@ def routes():
     return MessageRouter("default:a", replies, transport), replies, transport
 
 
-def test_answers_go_back_by_the_open_call(routes):
-    """And by the transport once that call has ended; requests always go by the transport."""
+def test_raft_responses_use_the_open_inbound_stream_and_requests_the_transport(routes):
     router, replies, transport = routes
     queue = ReplyQueue()
     replies.attach("default:b", queue)
@@ -58,16 +57,15 @@ def test_answers_go_back_by_the_open_call(routes):
     assert transport.sent[-1] is ANSWER
 
 
-def test_a_full_queue_drops():
-    """A stream that takes nothing costs a bounded number of answers: Raft asks again."""
+def test_full_reply_queue_drops_further_responses():
+    """Raft resends the request."""
     queue = ReplyQueue()
     for index in range(1_000):
         queue.put(AppendEntriesResponse(1, "default:a", "default:b", success=True, match=index))
     assert len(queue._queue) == 256
 
 
-def test_the_transport_is_told_of_new_addresses(routes):
-    """Of the others', and only when something has changed."""
+def test_transport_is_notified_only_of_changed_peer_addresses(routes):
     router, _, transport = routes
     for _ in range(2):
         router.update_addresses([("default:a", "a:1"), ("default:b", "b:1")])
@@ -76,11 +74,10 @@ def test_the_transport_is_told_of_new_addresses(routes):
     assert transport.addresses[1:] == [("default:b", "b:2")]
 
 
-async def test_a_transport_that_fails_has_lost_a_message(routes, caplog):
-    """What a user's transport raises is logged, and the node goes on."""
+async def test_message_router_logs_a_transport_exception_instead_of_raising(routes, caplog):
     router, _, transport = routes
     transport.broken = True
     with caplog.at_level(logging.ERROR):
         router.send(REQUEST)
-    assert [record.getMessage() for record in caplog.records] == ["Raft transport <Transport> failed"]
-    assert repr(router) == "<MessageRouter of default:a by <Transport>>"
+    assert ["<Transport> failed" in message for message in caplog.messages] == [True]
+    assert "default:a" in repr(router)

@@ -1,4 +1,4 @@
-"""What a proposal leaves behind is free when it ends, however it ends."""
+"""Proposals leave no reference cycles, however they end."""
 
 import anyio
 import pytest
@@ -48,8 +48,7 @@ class Silence:
 
 @pytest.mark.cpython
 @pytest.mark.parametrize("end", ["applied", "bad", "base", "cancelled", "late", "refused", "not the leader", "stopped"])
-async def test_proposals_leave_no_cycles(end):
-    """Applied, failed in the state machine, cancelled, timed out, refused, after the end."""
+async def test_proposals_leave_no_reference_cycles(end):
     storage = MemoryStorage()
     nodes = "abc" if end == "not the leader" else "a"
     members = [NodeId(name) for name in nodes]
