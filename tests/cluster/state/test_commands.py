@@ -52,7 +52,7 @@ async def single(data=":memory:", classes=(Wallet,)):
 
 
 @pytest.mark.slow
-async def test_repair_through_a_node_without_the_class_reaches_a_busy_actor(run, tmp_path, caplog):
+async def test_state_repair_is_forwarded_by_a_node_that_lacks_the_actor_class(run, tmp_path, caplog):
     peers = {name: f"127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
     sections = {"peers": peers, "directory": {"kind": "raft"}, "environment": {}}
     a, b = (OrbitNode(NodeConfig.load(node={"name": name, "data": ":memory:"}, **sections)) for name in peers)
@@ -112,7 +112,7 @@ async def test_type_that_no_node_hosts_is_shown_and_deleted_but_not_put(run):
 
 
 @pytest.mark.slow
-async def test_key_types_and_paging(run):
+async def test_state_list_distinguishes_key_types_and_pages_with_after(run):
     keys = {"string": "5", "int": 5, "int32": Int32Key(5)}
     async with single() as node:
         for amount, key_type in enumerate(keys, 1):

@@ -81,7 +81,7 @@ async def test_commit_with_a_failed_condition_changes_nothing(store):
     assert await store.due(LARGEST, limit=5) == []
 
 
-async def test_check_leaves_the_record_as_it_is(store):
+async def test_check_only_write_leaves_the_record_unchanged(store):
     [version] = await store.commit([Write("A/a", 0, 1, b"1", 5)])
     checks = [Write("A/a", version, 2, None, None, 5), Write("A/missing", 0, 2, None)]
     assert list(await store.commit(checks)) == [version, 0]

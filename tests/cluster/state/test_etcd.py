@@ -28,7 +28,7 @@ def on_etcd(endpoint, **state):
     return store_of(new_namespace(), directory={"kind": "etcd", "endpoints": [endpoint]}, state=state)
 
 
-async def test_format_1_is_written_and_read_through_a_follower():
+async def test_etcd_store_format_1_is_written_and_read_through_a_follower():
     async with keyspace_cluster("ab") as cluster, keyspace_store(cluster, "b") as store:
         [version] = await store.commit([Write("A/a", 0, 7, b'{"n": 1}', 12)])
         assert {pair.key: pair.value for pair in cluster["a"].keyspace.versions.range(b"", None)} == FORMAT_1
@@ -36,7 +36,7 @@ async def test_format_1_is_written_and_read_through_a_follower():
         assert await store.due(12, limit=2) == [Due(12, "A/a")]
 
 
-async def test_newer_format_is_rejected_and_a_foreign_value_is_not_a_missing_record():
+async def test_etcd_store_rejects_a_newer_format_and_surfaces_invalid_values():
     async with keyspace_cluster() as cluster, keyspace_store(cluster, "a") as store:
         put = KvStub(cluster["a"].channel).put
         await put(PutRequest(key=b"/orbit/default:state/format", value=b"2"))
@@ -86,7 +86,7 @@ async def test_full_key_space_is_a_definite_failure_and_can_still_be_read():
 @pytest.mark.slow
 @pytest.mark.once
 @needs_etcd
-async def test_commit_that_fills_etcd_is_reported_as_failed_only_if_it_was_not_applied():
+async def test_commit_to_a_full_etcd_is_reported_failed_only_if_not_applied():
     async with etcd(extra=["--quota-backend-bytes=2000000"]) as [server], on_etcd(server.endpoint) as store:
         failures = 0
         for number in range(1_000):

@@ -38,7 +38,7 @@ async def collect(keys):
     return [key async for key in keys]
 
 
-async def test_each_listed_key_names_its_actor(actor_cluster):
+async def test_keys_lists_actors_with_state_or_reminders_and_filters_by_prefix(actor_cluster):
     cluster = await actor_cluster(Wallet)
     for amount, key in enumerate(KEYS, 1):
         await cluster.actor(Wallet, key).deposit(amount)
@@ -80,7 +80,7 @@ async def test_pages_skip_tombstones_other_types_and_the_records_of_the_runtime(
         assert found == expected
 
 
-async def test_memory_does_not_grow_and_iteration_goes_on_after_a_failed_read(actor_cluster):
+async def test_key_listing_uses_constant_memory_and_resumes_after_a_failed_read(actor_cluster):
     class Generated(ScriptedStore):
         """Has 12,000 records, of which a page and a half in a row are tombstones, and fails one read."""
 
@@ -110,7 +110,7 @@ async def test_memory_does_not_grow_and_iteration_goes_on_after_a_failed_read(ac
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_clients_list_through_any_node_that_responds_if_they_are_operators(monkeypatch):
+async def test_key_listing_fails_over_between_nodes_and_needs_operator_rights(monkeypatch):
     def blocking():
         with orbit_net.sync.connect(targets) as cluster:
             return list(cluster.keys(Wallet))

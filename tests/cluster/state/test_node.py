@@ -36,7 +36,7 @@ def config_of(data=None, **sections):
         ({"data": "a", "directory": {"kind": "raft"}, "state": {"postgres": URL}}, StoreKind.POSTGRES),
     ],
 )
-def test_default_store(sections, kind):
+def test_state_store_kind_is_derived_from_the_node_config(sections, kind):
     assert store_kind(config_of(**sections)) is kind
 
 
@@ -112,7 +112,7 @@ async def test_wrong_password_fails_the_start_but_a_server_that_is_down_does_not
         ("host=127.0.0.1 password=my s3cret", 1),
     ],
 )
-def test_url_is_validated_and_never_shown(tmp_path, capsys, url, status):
+def test_postgres_url_is_validated_and_its_password_never_shown(tmp_path, capsys, url, status):
     (file := tmp_path / "a.toml").write_text(f'[node]\nname = "a"\n[state]\npostgres = "{url}"\n', "utf-8")
     assert bool(main(["config", "show", str(file)])) == bool(status)
     shown = "".join(capsys.readouterr()) + ("" if status else repr(NodeConfig.load(file, environment={})))

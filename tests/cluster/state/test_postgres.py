@@ -33,7 +33,7 @@ def on(url, namespace=None, **state):
     return store_of(namespace or new_namespace(), state={"postgres": url, **state})
 
 
-async def test_format_1_opens_by_namespace_and_a_newer_one_is_rejected(postgres_server):
+async def test_postgres_store_reads_format_1_by_namespace_and_rejects_newer_ones(postgres_server):
     database = postgres_server.new_database()
     postgres_server.sql(FORMAT_1, database)
     async with on(postgres_server.url(database), "default") as store:
@@ -53,7 +53,7 @@ async def test_nodes_that_start_together_create_the_tables_once(postgres_server)
             tasks.start_soon(store.prepare)
 
 
-async def test_tls_modes(postgres_server, site, tmp_path):
+async def test_postgres_sslmode_controls_encryption_and_certificate_verification(postgres_server, site, tmp_path):
     (tmp_path / "other.crt").write_bytes(site.stranger.pem)
     encrypted = (
         "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'orbit_net' "
@@ -74,7 +74,7 @@ async def test_tls_modes(postgres_server, site, tmp_path):
                 await store.prepare()
 
 
-async def test_password_may_be_separate_and_is_never_shown(postgres_server):
+async def test_separate_postgres_password_overrides_the_url_and_is_never_shown(postgres_server):
     url = f"postgresql://orbit:wrong-s3cret@127.0.0.1:{postgres_server.port}/postgres"
     async with on(url, password=PASSWORD) as store:
         await store.prepare()
@@ -93,7 +93,9 @@ async def test_password_may_be_separate_and_is_never_shown(postgres_server):
         (b"COMMIT", "drop response", CommitUnknown, True),
     ],
 )
-async def test_outcome_of_a_commit_on_a_broken_connection(postgres_server, marker, fault, expected, is_applied):
+async def test_broken_connection_makes_a_write_unknown_only_during_commit(
+    postgres_server, marker, fault, expected, is_applied
+):
     async with relay(postgres_server.port) as link:
         url = postgres_server.url("postgres", "?sslmode=disable", port=link.port)
         async with on(url, timeout=1.5 if fault == "stall" else 10) as store:
@@ -117,7 +119,7 @@ async def test_store_reconnects_after_a_crash_of_the_server(postgres_server):
         assert await store.commit([Write("A/a", 1, 0, b"2")]) == [2]
 
 
-async def test_pool_is_limited(postgres_server):
+async def test_postgres_pool_stays_within_its_connection_limit(postgres_server):
     since = postgres_server.sql("SELECT now()")
     ours = f"application_name = 'orbit_net' AND backend_start > '{since}'"
     async with on(postgres_server.url("postgres"), connections=2) as store:
@@ -194,13 +196,13 @@ async def test_non_ascii_text_is_stored_byte_for_byte(postgres_server, monkeypat
     assert stored == data.hex()
 
 
-async def test_other_encoding_is_rejected(postgres_server):
+async def test_latin1_postgres_database_is_rejected(postgres_server):
     async with on(postgres_server.url(postgres_server.new_database("ENCODING LATIN1 TEMPLATE template0"))) as store:
         with pytest.raises(Unusable, match="LATIN1"):
             await store.prepare()
 
 
-async def test_durability_settings_that_are_off_are_logged_once_and_saves_stay_synchronous(postgres_server, caplog):
+async def test_disabled_postgres_durability_is_logged_and_saves_stay_synchronous(postgres_server, caplog):
     database = postgres_server.new_database()
     postgres_server.sql(f"ALTER DATABASE {database} SET synchronous_commit = off")
     async with on(postgres_server.url(database)) as store:
@@ -214,7 +216,7 @@ async def test_durability_settings_that_are_off_are_logged_once_and_saves_stay_s
     assert caplog.text.count("fsync = off") == caplog.text.count("synchronous_commit = off") == 1
 
 
-async def test_pgbouncer_serves_more_connections_than_it_has_and_keeps_no_settings(postgres_server, pgbouncer_port):
+async def test_store_works_through_pgbouncer_and_leaves_no_session_state(postgres_server, pgbouncer_port):
     async def count(store, actor):
         for version in range(10):
             assert await store.commit([Write(actor, version, 0, b"%d" % version)]) == [version + 1]
@@ -256,7 +258,7 @@ async def test_unresponsive_host_is_skipped_and_then_tried_last(postgres_server)
             silent.accept()
 
 
-async def test_server_that_stops_responding_costs_one_timeout_for_all_idle_connections(postgres_server):
+async def test_one_timeout_closes_all_idle_connections_to_a_stalled_server(postgres_server):
     async with relay(postgres_server.port) as link:
         async with on(postgres_server.url("postgres", "?sslmode=disable", port=link.port), timeout=1.5) as store:
             await store.prepare()
@@ -272,7 +274,7 @@ async def test_server_that_stops_responding_costs_one_timeout_for_all_idle_conne
             assert await store.load("A/a") is None
 
 
-async def test_read_only_primary_is_rejected_only_for_read_write(postgres_server):
+async def test_read_only_primary_fails_to_connect_only_if_read_write_is_required(postgres_server):
     database = postgres_server.new_database()
     async with on(postgres_server.url(database)) as store:
         await store.prepare()
@@ -311,7 +313,7 @@ async def test_commit_that_the_standby_has_not_confirmed_is_unknown():
                 await store.commit([Write("A/a", 0, 0, b"1")])
 
 
-def test_failover_under_the_wallet_load_applies_each_acknowledged_operation_once():
+def test_postgres_failover_applies_each_acknowledged_operation_once():
     if missing := missing_postgres():
         pytest.skip(f"no {missing}")
     command = [sys.executable, Path(__file__).parents[3] / "scripts" / "chaos", "wallets-failover", "--loop", "asyncio"]

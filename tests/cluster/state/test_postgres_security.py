@@ -87,7 +87,7 @@ VERIFIED = "sslmode=verify-full sslrootcert={0}/ca.crt"
         ("channel_binding=disable keepalives_idle=30 keepalives_count=3 tcp_user_timeout=9000", "TLSv1.3"),
     ],
 )
-async def test_settings_that_psql_accepts(server, files, settings, tls):
+async def test_connection_settings_negotiate_the_same_tls_version_as_psql(server, files, settings, tls):
     text = f"{base(server)} {settings.format(files)}"
     assert server.sql("SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid()", text) == (tls or "")
     assert (await connect(text))[1] == tls
@@ -112,7 +112,7 @@ async def test_settings_that_psql_accepts(server, files, settings, tls):
         ("dbname=missing", 'database "missing" does not exist'),
     ],
 )
-async def test_settings_that_psql_rejects(server, files, settings, cause):
+async def test_connection_settings_that_psql_rejects_are_rejected_too(server, files, settings, cause):
     text = f"{base(server)} {settings.format(files)}"
     with pytest.raises(AssertionError, match="connection to server"):
         server.sql("SELECT 1", text)
@@ -133,13 +133,13 @@ async def test_client_certificate_must_be_from_the_servers_ca_and_may_contain_it
     ("user", "good", "bad"),
     [("orbit", "scram-sha-256", "md5,none"), ("cleartext", "!md5", "!password"), ("trusted", "none", "!none")],
 )
-async def test_require_auth(server, user, good, bad):
+async def test_require_auth_rejects_other_authentication_methods(server, user, good, bad):
     assert (await connect(f"{base(server)} user={user} require_auth={good}"))[0] == user
     with pytest.raises(Unusable, match=f"require_auth is {bad}"):
         await connect(f"{base(server)} user={user} require_auth={bad}")
 
 
-async def test_requirepeer(server):
+async def test_requirepeer_rejects_a_socket_owned_by_another_user(server):
     if sys.platform != "linux":
         pytest.skip("not applicable: requirepeer is supported only on Linux")
     text = f"{base(server)} host={server.folder} requirepeer="
@@ -148,7 +148,7 @@ async def test_requirepeer(server):
         await connect(f"{text}someone")
 
 
-async def test_variables_and_files_in_the_home_directory(server, site, tmp_path, monkeypatch):
+async def test_connection_uses_pg_variables_and_libpq_files_in_the_home_directory(server, site, tmp_path, monkeypatch):
     variables = {"HOME": tmp_path, "PGHOST": "127.0.0.1", "PGPORT": server.port, "PGUSER": "orbit", "PGAPPNAME": "bank"}
     for name, value in (variables | {"PGOPTIONS": "-c work_mem=7MB", "PGSSLMODE": "verify-full"}).items():
         monkeypatch.setenv(name, str(value))
@@ -173,7 +173,7 @@ async def test_server_without_tls_is_used_only_if_tls_is_optional(postgres_serve
         await connect(url)
 
 
-async def test_minimum_tls_version(server):
+async def test_connection_fails_if_the_minimum_tls_version_exceeds_the_maximum(server):
     with pytest.raises(StorageError, match=r"(?i)protocol"):
         await connect(f"{base(server)} ssl_min_protocol_version=TLSv1.3 ssl_max_protocol_version=TLSv1.2")
 

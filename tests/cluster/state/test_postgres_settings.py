@@ -90,7 +90,7 @@ def summary(settings):
         ),
     ],
 )
-def test_valid_connection_string(text, expected):
+def test_libpq_and_cloud_provider_connection_strings_are_parsed(text, expected):
     assert summary(load(StateSettings(postgres=text).postgres)) == expected
 
 
@@ -118,7 +118,7 @@ def test_valid_connection_string(text, expected):
         (f"{URL}?connect_timeout=5s", "connect_timeout must be an integer"),
     ],
 )
-def test_error_has_the_cause_and_no_secret(text, cause):
+def test_invalid_connection_string_error_has_the_cause_and_no_password(text, cause):
     with pytest.raises(ConfigurationError, match=cause) as caught:
         StateSettings(postgres=text)
     assert "s3cret" not in "".join(traceback.format_exception(caught.value))
@@ -136,14 +136,14 @@ def test_error_has_the_cause_and_no_secret(text, cause):
         (f"{URL}:65536", {}, "at most 65535"),
     ],
 )
-def test_invalid_combination_is_rejected(monkeypatch, text, variables, cause):
+def test_invalid_pg_variables_and_host_lists_are_rejected(monkeypatch, text, variables, cause):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     with pytest.raises(ConfigurationError, match=cause):
         store_of(state={"postgres": text})
 
 
-def test_string_overrides_the_service_which_overrides_variables(tmp_path):
+def test_connection_string_overrides_service_file_which_overrides_variables(tmp_path):
     (file := tmp_path / "services").write_bytes(
         b"\xef\xbb\xbf[other]\r\nbad\r\n# x\r\n[bank]\r\nhost = h\r\nport=1\r\nsslmode=require\r\n[last]\r\nuser=x"
     )
@@ -171,7 +171,7 @@ def test_variables_strengthen_the_tls_of_a_url_but_never_weaken_it(query, variab
     assert load(URL + query, **variables).parameters["sslmode"] == mode
 
 
-def test_variables_do_not_point_a_url_at_other_data(caplog):
+def test_pg_variables_cannot_redirect_a_url_to_another_database(caplog):
     options = "-c search_path=app -c role=limited"
     settings = load(URL, PGHOST="x", PGHOSTADDR="::1", PGPORT="1", PGDATABASE="x", PGOPTIONS=options)
     assert (settings.hosts, settings.database) == ((Host("db", 5432),), "orbit")

@@ -17,7 +17,7 @@ from support.stored_data import unpack
 pytestmark = pytest.mark.anyio
 
 
-async def test_file_is_private_and_created_on_first_use(tmp_path):
+async def test_sqlite_file_is_private_and_created_on_first_use(tmp_path):
     async with store_of(data=tmp_path) as store:
         (tmp_path / "state.db.new").write_bytes(b"left by a crash")
         assert not (tmp_path / "state.db").exists()
@@ -26,7 +26,7 @@ async def test_file_is_private_and_created_on_first_use(tmp_path):
     assert os.name != "posix" or (tmp_path / "state.db").stat().st_mode & 0o777 == 0o600
 
 
-async def test_format_1_opens_with_its_write_ahead_log(tmp_path):
+async def test_sqlite_store_of_format_1_opens_with_its_write_ahead_log(tmp_path):
     async with store_of(data=unpack("state-1", tmp_path) / "sqlite") as store:
         assert await store.scan(limit=5) == [
             Record("Wallet/ann", 2, 7, '{"name": "größe"}'.encode(), 1_800_000_000_000),

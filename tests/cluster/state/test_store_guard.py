@@ -157,7 +157,7 @@ async def deposit(file, amount):
 
 @one_loop
 @pytest.mark.parametrize(("old", "new"), list(permutations(KINDS, 2)))
-async def test_switch_is_rejected_without_a_copy_and_keeps_everything_with_one(stores, capsys, old, new):
+async def test_switching_state_stores_is_rejected_until_the_state_is_copied(stores, capsys, old, new):
     before, after = stores.config(old), stores.config(new)
     async with running(before) as node:
         assert await wallet(node, idempotency_key="first").deposit(100) == 100
@@ -220,7 +220,7 @@ async def test_copy_fails_while_a_node_uses_the_original(stores, capsys, monkeyp
 
 
 @one_loop
-async def test_another_schema_is_rejected_until_it_is_accepted_and_then_the_first_is(stores, capsys):
+async def test_switching_postgres_schemas_requires_state_accept_each_time(stores, capsys):
     one, two = stores.config("postgres"), stores.config("postgres", "two")
     await deposit(one, 100)
     for file, balance in ((two, 1), (one, 101), (two, 2)):
@@ -234,7 +234,7 @@ async def test_another_schema_is_rejected_until_it_is_accepted_and_then_the_firs
 
 
 @one_loop
-async def test_missing_file_fails_the_start_and_the_backup_and_is_not_created(stores, capsys):
+async def test_missing_sqlite_file_fails_start_and_backup_and_is_not_recreated(stores, capsys):
     file, database = stores.config("sqlite"), stores.folder / "a" / "state.db"
     await deposit(file, 100)
     database.unlink()
@@ -315,7 +315,7 @@ async def test_nodes_that_start_together_never_serve_different_stores(stores, se
 
 
 @one_loop
-async def test_nodes_that_meet_later_compare_their_stores(stores, monkeypatch):
+async def test_node_rejects_its_store_on_meeting_a_peer_with_a_different_one(stores, monkeypatch):
     monkeypatch.setattr(store_guard, "_PEER_INTERVAL", 0.05)
     a, b = stores.config("postgres", peers="ab"), stores.config("postgres", "two", name="b", peers="ab")
     async with running(b):
@@ -345,7 +345,7 @@ async def test_emptied_store_is_noticed_by_the_first_load(stores, rare_checks):
 
 
 @one_loop
-async def test_running_node_follows_when_an_emptied_store_is_accepted(stores, capsys):
+async def test_running_node_resumes_when_its_emptied_store_is_accepted(stores, capsys):
     file = stores.config("postgres")
     async with running(file) as node:
         await wallet(node).deposit(100)
@@ -378,7 +378,7 @@ def set_back(stores, actor):
     return lambda: stores.sql(statement)
 
 
-async def test_loss_of_only_the_last_save_is_reported_and_durable_actors_are_reloaded(stores, caplog):
+async def test_store_rollback_of_one_save_is_reported_and_actors_are_reloaded(stores, caplog):
     async with running(stores.config("postgres"), (Wallet, Counter)) as node:
         await node.actors.proxy(Counter, "plain").add(3)
         await wallet(node).deposit(100)
@@ -394,7 +394,7 @@ async def test_loss_of_only_the_last_save_is_reported_and_durable_actors_are_rel
     assert caplog.text.count("gone back in time") == 1
 
 
-async def test_rollback_is_reported_although_the_actor_saves_again_before_a_periodic_check(stores, rare_checks):
+async def test_store_rollback_is_reported_even_if_the_actor_saves_again_first(stores, rare_checks):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)
         roll_back = set_back(stores, "Wallet/ann")
@@ -426,7 +426,7 @@ async def test_server_that_returns_without_its_last_commit_is_reported(tmp_path)
 
 
 @one_loop
-async def test_older_file_is_reported_at_the_start(stores):
+async def test_rolled_back_sqlite_file_is_reported_at_startup(stores):
     file, database = stores.config("sqlite"), stores.folder / "a" / "state.db"
     await deposit(file, 100)
     older = shutil.copy(database, stores.folder / "older")
@@ -495,7 +495,7 @@ async def test_outage_is_shown_with_its_cause_and_only_a_long_one_affects_readin
             assert health(node).warnings() == []
 
 
-async def test_store_that_rejects_saves_is_shown_still_serves_reads_and_recovers_without_calls(stores):
+async def test_unwritable_store_is_reported_serves_reads_and_recovers_by_itself(stores):
     async with running(stores.config("postgres")) as node:
         await wallet(node).deposit(100)
         stores.sql("ALTER TABLE orbit_actors ADD CONSTRAINT no_writes CHECK (false) NOT VALID")

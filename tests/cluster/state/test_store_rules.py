@@ -14,7 +14,7 @@ STORED = (Path(__file__).parents[2] / "compat" / "data" / "store-1.json").read_b
 X, Y = "a" * 16, "b" * 16
 
 
-def test_format_1_is_read_and_written():
+def test_store_identity_format_1_is_read_and_written():
     identity = Identity("5f0c2a9e41d7b386", 7, {"93ab0000000000ff": 4, "0123456789abcdef": None})
     assert decode_identity(STORED, "f") == decode_identity(b"\xef\xbb\xbf" + STORED + b"\r\n", "f") == identity
     assert identity.encode() == STORED
@@ -27,7 +27,7 @@ def test_format_1_is_read_and_written():
         (STORED.replace(b'"format":1', b'"format":2'), "newer format"),
     ],
 )
-def test_unreadable_identity_is_an_error(data, cause):
+def test_corrupt_or_newer_store_identity_raises_storage_error(data, cause):
     with pytest.raises(StorageError, match=f"store.json .*{cause}"):
         decode_identity(data, "store.json")
 
@@ -78,12 +78,12 @@ def claim(identity, stage):
         ("serving", {}, [(Y, "recorded"), (Y, "recorded")], False),
     ],
 )
-def test_store_must_outweigh_those_of_the_peers(own, replaces, peers, expected):
+def test_store_conflict_with_peers_is_decided_by_their_number_and_stage(own, replaces, peers, expected):
     claims = {f"n{index}": claim(*peer) for index, peer in enumerate(peers)}
     assert passes(check_peers, claim(X, own), Identity(X, replaces=replaces), claims) is expected
 
 
-def test_only_a_long_outage_or_a_store_that_never_worked_makes_the_node_unready():
+def test_node_is_unready_after_a_long_store_outage_or_before_first_contact():
     health, down = StoreHealth(NodeId("a")), StorageError("refused")
     for now, failure, is_ready in [
         (0, down, False),
@@ -101,7 +101,7 @@ def test_only_a_long_outage_or_a_store_that_never_worked_makes_the_node_unready(
         assert (health.not_ready is None, bool(health.degraded())) == (is_ready, failure is not None), now
 
 
-def test_rollback_is_logged_once_and_shown_for_an_hour(caplog):
+def test_store_rollback_is_logged_once_and_shown_for_an_hour(caplog):
     health = StoreHealth(NodeId("a"))
     for now, lost, shown in [(0, "first", 1), (1, "second", 1), (3_600, None, 1), (3_601, None, 0)]:
         health.record(now, None, None, lost)

@@ -45,12 +45,12 @@ class CountingStore(MemoryStore):
 # --- the scan ------------------------------------------------------------------------------------
 
 
-async def test_scan_finds_types_whose_ids_interleave_and_skips_the_records_of_the_runtime():
+async def test_unhosted_type_scan_handles_interleaved_ids_and_skips_internal_records():
     ids = ["#a", "#b/c", "A", "A%20%C3%A9/x", "A-b", "A.b/#5", "A/", "A/~~", "A0/x", "Ab", "Hosted", "Hosted/x"]
     assert await unhosted_types(CountingStore(ids), {"Hosted"}) == {"A", "A é", "A-b", "A.b", "A0", "Ab"}
 
 
-async def test_scan_reads_one_record_per_type():
+async def test_unhosted_type_scan_reads_one_record_per_type():
     store = CountingStore(f"{name}/{key}" for name in ("#runtime", "Hosted", "Old") for key in range(200))
     assert await unhosted_types(store, {"Hosted"}) == {"Old"}
     assert store.scans == 3 + 1
@@ -95,7 +95,7 @@ def logged(caplog):
     return [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING and "hosts" in one.msg]
 
 
-async def test_type_is_logged_once_scanned_each_minute_and_cleared_when_hosted(virtual_time, caplog):
+async def test_unhosted_type_is_logged_once_and_cleared_when_a_node_hosts_it(virtual_time, caplog):
     store = CountingStore(["Wallet/ann"])
     async with checking(store, info("a"), info("b")) as (check, directory):
         await anyio.sleep(6)
@@ -111,7 +111,7 @@ async def test_type_is_logged_once_scanned_each_minute_and_cleared_when_hosted(v
 
 
 @pytest.mark.parametrize("peers", ["ab", ""])
-async def test_node_that_starts_late_or_restarts_causes_no_warning_until_it_stays_away(virtual_time, caplog, peers):
+async def test_briefly_absent_node_causes_no_unhosted_type_warning(virtual_time, caplog, peers):
     async with checking(CountingStore(["Wallet/ann"]), info("a"), peers=peers) as (check, directory):
         for _ in range(2):
             await anyio.sleep(100)
@@ -123,13 +123,13 @@ async def test_node_that_starts_late_or_restarts_causes_no_warning_until_it_stay
         assert len(check.warnings()) == 1
 
 
-async def test_node_that_never_starts_only_delays_the_warning(virtual_time):
+async def test_peer_that_never_starts_only_delays_the_unhosted_type_warning(virtual_time):
     async with checking(CountingStore(["Wallet/ann"]), info("a")) as (check, _):
         await anyio.sleep(130)
         assert len(check.warnings()) == 1
 
 
-async def test_outage_of_the_directory_causes_no_warning(virtual_time, caplog):
+async def test_directory_outage_causes_no_unhosted_type_warning(virtual_time, caplog):
     async with checking(CountingStore(["Wallet/ann"]), info("a"), info("b", "Wallet")) as (_, directory):
         await anyio.sleep(200)
         directory.nodes, directory.trouble = [], "no lease"
@@ -139,7 +139,7 @@ async def test_outage_of_the_directory_causes_no_warning(virtual_time, caplog):
         assert logged(caplog) == []
 
 
-async def test_failed_scan_is_retried(virtual_time):
+async def test_failed_unhosted_type_scan_is_retried(virtual_time):
     store = CountingStore(["Wallet/ann"])
     store.down = True
     async with checking(store, info("a"), info("b")) as (check, _):
@@ -226,7 +226,7 @@ async def test_renamed_or_removed_class_is_reported_in_the_log_and_the_status(co
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("store", ["sqlite", "keyspace", "etcd"])
-async def test_check_does_not_create_a_store(config, store, tmp_path, monkeypatch):
+async def test_unhosted_type_check_does_not_create_a_store(config, store, tmp_path, monkeypatch):
     scanned, scan = anyio.Event(), UnhostedTypes._scan
 
     async def observed(self, hosted):

@@ -38,7 +38,7 @@ def check(monkeypatch):
     return run
 
 
-def test_correct_history_passes_with_or_without_the_unanswered_operation(check):
+def test_ledger_checker_accepts_a_correct_history_with_an_unknown_outcome(check):
     assert check() == []
     assert check(extra=[(ANN, 4, "debit", -2), (BOB, 4, "credit", 2)]) == []
 
@@ -59,6 +59,6 @@ def test_correct_history_passes_with_or_without_the_unanswered_operation(check):
         pytest.param({"surplus": 1}, ["not the sum", "total of 52"], id="balance"),
     ],
 )
-def test_violation_is_reported(check, damage, reports):
+def test_ledger_checker_reports_lost_duplicated_and_partial_operations(check, damage, reports):
     found = "\n".join(check(**damage))
     assert [report for report in reports if report not in found] == []

@@ -115,14 +115,14 @@ async def test_restore_is_repeated_for_each_node_but_never_overwrites_newer_stat
     assert not (tmp_path / "three").exists()
 
 
-def test_backup_of_format_2_has_its_actors(tmp_path):
+def test_actor_records_are_read_from_a_format_2_backup(tmp_path):
     backup = read_any_backup(unpack("state-1", tmp_path) / "cluster.backup")
     assert [(one.actor, one.data, one.due) for one in backup.actors] == RECORDS
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_copy_goes_through_all_stores(configure, capsys):
+async def test_state_copy_preserves_actors_across_all_store_kinds(configure, capsys):
     files = [await configure(kind, kind) for kind in ("sqlite", "keyspace", "postgres", "etcd")]
     assert await run("state", "copy", *files[:2]) == 1
     async with running(files[0]) as (_, store):
@@ -158,7 +158,7 @@ async def test_copy_fails_if_the_source_changes_meanwhile(tmp_path):
             await copy(target, source)
 
 
-async def test_own_records_are_not_counted_and_do_not_make_a_store_non_empty(tmp_path):
+async def test_state_copy_does_not_count_internal_records_as_actors(tmp_path):
     async with store_of(data=tmp_path / "old") as source, store_of(data=tmp_path / "new") as target:
         for store, data in ((source, b"1"), (target, b"2")):
             await store.commit([Write("#clock", 0, 0, data, 2**62 + int(data)), Write("#receipts/x", 0, 0, data)])
