@@ -96,15 +96,13 @@ ACTOR = AddressableReference("Account", StringKey("1"))
         (1_099_511_627.775, 1_099_511_627_775),
     ],
 )
-def test_a_timeout_is_rounded_up_but_not_by_the_error_of_a_float(seconds, milliseconds):
-    """0.1 is a little more than a tenth, and still 100 ms; what is between two milliseconds gets the longer time."""
+def test_prepare_timeout_rounds_up_to_milliseconds_ignoring_float_error(seconds, milliseconds):
     assert TransactionMessageConverter.to_proto(Prepare(ID, (), seconds)).prepare.timeout_ms == milliseconds
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("converter", CASES, ids=lambda converter: converter.__name__)
-def test_conversion_is_inverse(converter):
-    """Any value comes back from its message, and from the bytes of its message."""
+def test_every_transaction_message_round_trips_through_protobuf(converter):
     codec = Codec()
 
     @given(CASES[converter])
@@ -116,8 +114,7 @@ def test_conversion_is_inverse(converter):
     check()
 
 
-def test_an_id_keeps_what_makes_no_difference():
-    """The log, the number and the attempts come back; an id without them is the same transaction."""
+def test_transaction_id_round_trips_the_fields_that_equality_ignores():
     full = TransactionId(UUID, NodeId("n1"), 5, (1 << 64) - 1, 1 << 41, 3)
     back = TransactionIdConverter.from_proto(TransactionIdConverter.to_proto(full))
     assert asdict(back) == asdict(full)
@@ -125,16 +122,14 @@ def test_an_id_keeps_what_makes_no_difference():
 
 
 @given(st.sampled_from([Int32Key(42), Int64Key(42), StringKey("42")]))
-def test_the_kind_of_a_key_is_lost(key):
-    """A number is the same as its text; that form is what comes back."""
+def test_integer_key_of_a_transaction_target_decodes_as_a_string_key(key):
     target = TargetConverter.to_proto(AddressableReference("Account", key))
     assert (target.actor_type, target.actor_key) == ("Account", "42")
     assert TargetConverter.from_proto(target) == as_text(AddressableReference("Account", key))
     assert TargetConverter.from_proto(target).key == StringKey("42")
 
 
-def test_no_key():
-    """``no-key`` is the key of a type with a single actor, whoever wrote it."""
+def test_target_key_spelled_no_key_decodes_as_the_keyless_actor():
     for key in (NoKey(), StringKey("no-key")):
         target = TargetConverter.to_proto(AddressableReference("Bank", key))
         assert target.actor_key == "no-key"
@@ -143,8 +138,7 @@ def test_no_key():
 
 
 @pytest.mark.parametrize("form", ["default:n1", "(default:n1)", "n1"])
-def test_every_form_of_a_node_is_read(form):
-    """The coordinator may be written as Orbit-RS prints it."""
+def test_coordinator_id_is_decoded_from_every_node_id_spelling(form):
     message = wire.TransactionIdProto(id=UUID.upper(), coordinator_node=form, created_at=5)
     assert TransactionIdConverter.from_proto(message) == ID
 
@@ -212,8 +206,7 @@ BROKEN = [
 
 
 @pytest.mark.parametrize(("kind", "change", "where"), BROKEN, ids=lambda value: value if isinstance(value, str) else "")
-def test_what_is_wrong_is_named(kind, change, where):
-    """A broken message is refused with the path of the field."""
+def test_malformed_transaction_message_error_names_the_field_path(kind, change, where):
     part = full()[kind]
     TransactionMessageConverter.from_proto(wire.TransactionMessageProto(**{kind: part}))
     change(part)
@@ -221,14 +214,12 @@ def test_what_is_wrong_is_named(kind, change, where):
         TransactionMessageConverter.from_proto(wire.TransactionMessageProto(**{kind: part}))
 
 
-def test_a_message_says_something():
-    """One without a kind is refused."""
+def test_transaction_message_with_an_empty_oneof_fails_to_decode():
     with pytest.raises(DecodeError, match="no field of the oneof is set"):
         TransactionMessageConverter.from_proto(wire.TransactionMessageProto())
 
 
-def test_operations_are_values_of_their_own():
-    """What the caller does with his data afterwards changes nothing, and JSON's types are what counts."""
+def test_transaction_operation_copies_its_data_and_requires_json():
     data = {"amounts": (1, 2), 3: "x"}
     operation = TransactionOperation("1", ACTOR, "debit", data)
     data["amounts"] = ()
@@ -241,16 +232,14 @@ def test_operations_are_values_of_their_own():
         TransactionOperation("", ACTOR, "debit")
 
 
-def test_compensations():
-    """What makes up for a committed operation is an operation of another transaction."""
+def test_compensating_operation_is_built_from_the_compensation_data():
     operation = TransactionOperation("1", ACTOR, "debit", {"amount": 5}, {"action": "credit", "amount": 5})
     assert operation.compensating("2") == TransactionOperation("2", ACTOR, "credit", {"amount": 5})
     with pytest.raises(ConfigurationError, match="has no action"):
         operation.compensating("2").compensating("3")
 
 
-def test_ids():
-    """An id names its coordinator and its time; chance and clock may be given."""
+def test_transaction_id_is_reproducible_from_a_seed_and_validates_its_fields():
     one = TransactionId.generate(NodeId("n1"), now_ms=7, random=Random(1))
     assert one == TransactionId.generate(NodeId("n1"), now_ms=7, random=Random(1))
     assert (one.coordinator, one.created_at) == (NodeId("n1"), 7)
@@ -262,15 +251,13 @@ def test_ids():
 
 
 @pytest.mark.parametrize("timeout", [-1, float("nan"), float("inf"), "1", True, None])
-def test_timeouts_are_seconds(timeout):
-    """A Prepare has a time of at least 0 seconds, as a number or a timedelta."""
+def test_prepare_rejects_a_negative_or_non_numeric_timeout(timeout):
     assert Prepare(ID, (), timedelta(seconds=2)).timeout == 2.0
     with pytest.raises(ConfigurationError, match=r"Prepare.timeout"):
         Prepare(ID, (), timeout)
 
 
-def test_a_prepare_for_some():
-    """Narrowed to some participants it has their operations only, in their order."""
+def test_narrowed_prepare_keeps_only_the_given_participants_operations():
     mine = [TransactionOperation(str(n), AddressableReference("A", Int64Key(1)), "x") for n in range(2)]
     other = TransactionOperation("2", AddressableReference("A", Int64Key(2)), "x")
     prepare = Prepare(ID, (mine[0], other, mine[1]), 1.0)

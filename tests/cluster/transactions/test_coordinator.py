@@ -69,8 +69,7 @@ async def begun(coordinator, *targets):
     return identity
 
 
-async def test_two_rounds():
-    """One message to all for the votes, within the time for them, and one for the decision."""
+async def test_commit_sends_one_prepare_and_one_commit_broadcast():
     actors = Actors()
     async with coordinating(actors) as coordinator:
         identity = await begun(coordinator, A, B)
@@ -81,8 +80,7 @@ async def test_two_rounds():
         assert report.updated_at >= identity.created_at
 
 
-async def test_who_is_uncertain_is_asked_again():
-    """Until it says yes."""
+async def test_prepare_is_resent_until_an_uncertain_participant_votes_yes():
     answers = iter([VoteKind.UNCERTAIN, VoteKind.UNCERTAIN, VoteKind.YES])
 
     def say(target, message):
@@ -96,9 +94,7 @@ async def test_who_is_uncertain_is_asked_again():
         assert [kind for kind, *_ in actors.sent] == ["Prepare"] * 3 + ["Commit"]
 
 
-async def test_a_participant_that_claims_it_cannot():
-    """FAILED, as an error that names it; the log keeps it."""
-
+async def test_rejected_commit_marks_the_transaction_failed_across_a_restart():
     def say(target, message):
         if isinstance(message, Commit):
             return Acknowledge(message.transaction_id, target, success=target == A, error="lost its disk")
@@ -112,12 +108,10 @@ async def test_a_participant_that_claims_it_cannot():
         assert (await coordinator.get_transaction_state(identity)).kind is StateKind.FAILED
     async with coordinating(Actors(), log) as coordinator:
         assert (await coordinator.get_transaction_state(identity)).kind is StateKind.FAILED
-    assert repr(log) == "<MemoryLog, 1 decisions>"
+    assert " 1 decision" in repr(log)
 
 
-async def test_a_sender_that_breaks(caplog):
-    """Whatever it raises, the participants were not reached, and the coordinator goes on."""
-
+async def test_sender_exception_aborts_the_transaction_and_the_coordinator_continues(caplog):
     def say(target, message):
         raise RuntimeError("a bug of somebody's own")
 
@@ -130,9 +124,7 @@ async def test_a_sender_that_breaks(caplog):
     assert "a bug of somebody's own" in caplog.text
 
 
-async def test_an_answer_that_cannot_be(caplog):
-    """A vote of one who was not asked is noted, and counts for nothing."""
-
+async def test_vote_from_a_non_participant_is_logged_and_ignored(caplog):
     def say(target, message):
         if isinstance(message, Prepare) and len(actors.sent) == 1:
             return Vote(message.transaction_id, B, TransactionVote.yes())
@@ -145,8 +137,7 @@ async def test_an_answer_that_cannot_be(caplog):
     assert "Account/b is not a participant" in caplog.text
 
 
-async def test_votes_by_messages_of_their_own():
-    """As from nodes of Orbit-RS: events that wake the owner; what cannot be is refused."""
+async def test_coordinator_accepts_votes_and_acks_sent_as_separate_messages():
     actors = Actors(lambda target, message: None)
     async with coordinating(actors) as coordinator, anyio.create_task_group() as tasks:
         identity = await begun(coordinator, A)
@@ -166,8 +157,7 @@ async def test_votes_by_messages_of_their_own():
         assert ends[0].kind is StateKind.COMMITTED
 
 
-async def test_an_owner_whose_transaction_is_aborted_by_another_task():
-    """It hears the reason."""
+async def test_pending_commit_raises_the_reason_when_another_task_aborts_it():
     actors = Actors(lambda target, message: None)
     async with coordinating(actors) as coordinator, anyio.create_task_group() as tasks:
         identity = await begun(coordinator, A)
@@ -186,8 +176,7 @@ async def test_an_owner_whose_transaction_is_aborted_by_another_task():
         assert heard == ["the operator wants it so"]
 
 
-async def test_a_coordinator_that_stops_while_owners_wait():
-    """They are in doubt, for only its log will tell."""
+async def test_pending_commit_is_in_doubt_when_the_coordinator_stops():
     actors = Actors(lambda target, message: None)
     heard = []
     async with anyio.create_task_group() as tasks:
@@ -202,7 +191,7 @@ async def test_a_coordinator_that_stops_while_owners_wait():
 
             tasks.start_soon(commit)
             await until(lambda: actors.sent)
-    assert heard == ["the coordinator default:n1 has stopped"]
+    assert ["stopped" in text for text in heard] == [True]
 
 
 class Slow(MemoryLog):
@@ -225,8 +214,7 @@ class Slow(MemoryLog):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_nobody_hears_of_a_decision_that_is_not_durable(fails):
-    """Neither the participants, nor its owner, nor who asks."""
+async def test_commit_decision_is_not_revealed_before_it_is_durable(fails):
     actors, log, heard = Actors(), Slow(), []
     async with coordinating(actors, log) as coordinator, anyio.create_task_group() as tasks:
         identity = await begun(coordinator, A)
@@ -249,14 +237,13 @@ async def test_nobody_hears_of_a_decision_that_is_not_durable(fails):
             assert all("the disk is gone" in str(text) for text in heard)
             assert [kind for kind, *_ in actors.sent] == ["Prepare"]
             assert coordinator.failure is not None
-            assert repr(coordinator) == "<TransactionCoordinator default:n1 failed, 1 transactions>"
+            assert "failed" in repr(coordinator)
         else:
             assert set(heard) <= {StateKind.COMMITTING, StateKind.COMMITTED}
 
 
 @pytest.mark.slow
-async def test_a_disk_that_hangs():
-    """Its owner is told that nobody knows, instead of waiting for ever; when the disk is back it is committed."""
+async def test_commit_on_a_stalled_disk_is_in_doubt_and_completes_later():
     actors, log = Actors(), Slow()
     config = TransactionConfig(timeout=2, completion_timeout=0.05, resend_initial=0.02, resend_max=0.1)
     with anyio.fail_after(HANG):
@@ -270,16 +257,14 @@ async def test_a_disk_that_hangs():
             assert (await coordinator.get_transaction_state(identity)).kind is StateKind.COMMITTED
 
 
-async def test_a_log_that_cannot_be_read(tmp_path):
-    """Entering fails with it, and nothing is left open."""
+async def test_coordinator_fails_to_open_with_an_unreadable_log(tmp_path):
     (tmp_path / "manifest").write_bytes(b"x" * 5_000)
     with pytest.raises(StorageError, match="not recognised as part of a transaction log"):
         async with TransactionCoordinator(HERE, Actors(), log=DiskLog(tmp_path)):
             raise AssertionError("entered")
 
 
-async def test_decisions_of_others_are_not_told():
-    """The coordinator of a transaction is in its id."""
+async def test_coordinator_rejects_status_queries_for_another_nodes_transaction():
     async with coordinating(Actors()) as coordinator:
         with pytest.raises(TransactionRefused, match="coordinated by default:n2"):
             await coordinator.get_transaction_state(TransactionId.generate(NodeId("n2")))

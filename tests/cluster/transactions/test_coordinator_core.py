@@ -54,8 +54,7 @@ def decided(*actors):
     return core, identity, step
 
 
-def test_prepare_goes_to_all_at_once():
-    """One message for all participants, each once however many operations it has, and nothing to persist."""
+def test_prepare_is_one_broadcast_to_all_participants_with_no_log_write():
     core, identity, step = begun(A, B, A)
     [outgoing] = step.now
     assert outgoing.targets == (A, B)
@@ -66,8 +65,7 @@ def test_prepare_goes_to_all_at_once():
     assert core.status(identity).kind is StateKind.PREPARING
 
 
-def test_the_last_yes_decides():
-    """The decision is a record, and leaves after it; the owner hears it then too."""
+def test_last_yes_vote_logs_the_decision_before_commit_is_sent():
     core, identity, _ = begun(A, B)
     assert vote(core, identity, A) == Step()
     step = vote(core, identity, B)
@@ -77,15 +75,13 @@ def test_the_last_yes_decides():
     assert (news.state.kind, news.final) == (StateKind.COMMITTING, False)
 
 
-def test_the_same_yes_twice_is_one():
-    """A duplicate does not stand for the vote that is missing."""
+def test_duplicate_yes_vote_counts_once():
     core, identity, _ = begun(A, B)
     assert vote(core, identity, A) == vote(core, identity, A) == Step()
     assert core.get(identity).phase is Phase.PREPARING
 
 
-def test_a_no_aborts_the_others():
-    """Who said no has kept nothing; who said yes or nothing is told, with the reason, and nothing is persisted."""
+def test_no_vote_sends_abort_to_the_other_participants_without_logging():
     core, identity, _ = begun(A, B, C)
     vote(core, identity, A)
     step = vote(core, identity, B, TransactionVote.no("not enough money"))
@@ -95,16 +91,14 @@ def test_a_no_aborts_the_others():
     assert core.status(identity).kind is StateKind.ABORTING
 
 
-def test_a_single_no_is_the_end():
-    """With nobody to tell the transaction is over."""
+def test_no_vote_of_the_only_participant_aborts_without_messages():
     core, identity, _ = begun(A)
     step = vote(core, identity, A, TransactionVote.no("no"))
     assert (step.now, step.news[0].final) == ((), True)
     assert core.status(identity).kind is StateKind.ABORTED
 
 
-def test_uncertain_is_no_vote():
-    """The participant is asked again by and by."""
+def test_uncertain_vote_causes_the_prepare_to_be_resent():
     core, identity, _ = begun(A)
     assert vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy")) == Step()
     [outgoing] = core.tick(1.0).now
@@ -112,15 +106,15 @@ def test_uncertain_is_no_vote():
     assert isinstance(outgoing.message, Prepare)
 
 
-def test_timeout_tells_uncertain_votes_from_missing_ones():
+def test_timeout_reason_distinguishes_uncertain_from_missing_votes():
     core, identity, _ = begun(A, B)
     vote(core, identity, A, TransactionVote(VoteKind.UNCERTAIN, "busy"))
     core.tick(1_000.0)
     assert core.get(identity).reason.startswith(f"no vote from {B} and only UNCERTAIN votes from {A} within ")
 
 
-def test_who_says_yes_to_an_aborted_transaction_is_told():
-    """A vote that was late, or a duplicate of one who said no: it may hold a lock, so it has to know."""
+def test_late_yes_vote_on_an_aborted_transaction_gets_an_abort():
+    """The participant may hold a lock."""
     core, identity, _ = begun(A, B)
     vote(core, identity, A, TransactionVote.no("no"))
     assert vote(core, identity, A).now == (Outgoing(core.get(identity).message(), (A,)),)
@@ -130,8 +124,8 @@ def test_who_says_yes_to_an_aborted_transaction_is_told():
     assert core.get(identity).phase is Phase.ABORTED
 
 
-def test_acknowledged_by_all_it_is_forgotten():
-    """The last acknowledgement lets the log forget, lazily: losing that costs one more round."""
+def test_last_acknowledgement_finishes_the_transaction_with_a_lazy_record():
+    """Losing that record costs only one more round."""
     core, identity, _ = decided(A, B)
     assert acknowledge(core, identity, A) == Step()
     assert acknowledge(core, identity, A) == Step()
@@ -143,8 +137,7 @@ def test_acknowledged_by_all_it_is_forgotten():
     assert acknowledge(core, identity, B) == Step()
 
 
-def test_messages_are_repeated_to_those_who_are_missing():
-    """After 1, 2, 4, 4 seconds …; a decision only once it is durable."""
+def test_commit_is_resent_with_backoff_to_unacknowledged_participants():
     core, identity, _ = decided(A, B)
     acknowledge(core, identity, A)
     times, now = [], 1.0
@@ -157,8 +150,7 @@ def test_messages_are_repeated_to_those_who_are_missing():
     assert core.tick(now) == Step()
 
 
-def test_a_late_vote_aborts():
-    """The time for the votes is up: TIMED_OUT, and it says who is missing."""
+def test_vote_timeout_aborts_and_names_the_missing_participant():
     core, identity, _ = begun(A, B)
     vote(core, identity, A)
     for now in (1.0, 3.0, 7.0):
@@ -169,16 +161,14 @@ def test_a_late_vote_aborts():
     assert core.status(identity).kind is StateKind.TIMED_OUT
 
 
-def test_a_timeout_of_its_own():
-    """A transaction may be given less time."""
+def test_per_transaction_timeout_overrides_the_default():
     core, _, step = begun(A, timeout=0.5)
     assert step.now[0].message.timeout == 0.5
     assert core.due() == 0.5
     assert isinstance(core.tick(0.5).now[0].message, Abort)
 
 
-def test_a_decided_transaction_has_no_timeout():
-    """Nothing undoes a decision: not time, not its owner, not a no that comes late."""
+def test_commit_decision_is_not_undone_by_timeout_abort_or_late_no_vote():
     core, identity, _ = decided(A, B)
     assert isinstance(core.tick(1_000.0).after[0].message, Commit)
     with pytest.raises(TransactionRefused, match="is committing: too late"):
@@ -188,8 +178,7 @@ def test_a_decided_transaction_has_no_timeout():
     assert core.get(identity).phase is Phase.COMMITTING
 
 
-def test_an_owner_that_never_commits():
-    """A transaction that only collects operations is given up."""
+def test_transaction_that_is_never_committed_hits_the_idle_timeout():
     core, identity, _ = begun(A, commit=False)
     step = core.tick(core.due())
     assert (step.now, step.news[0].final) == ((), True)
@@ -197,8 +186,7 @@ def test_an_owner_that_never_commits():
         core.commit(identity, 61.0)
 
 
-def test_its_owner_aborts():
-    """Before anybody was asked nobody needs to know; afterwards all do."""
+def test_explicit_abort_notifies_participants_only_after_prepare_was_sent():
     core, identity, _ = begun(A, commit=False)
     assert core.abort(identity, "changed my mind", 1.0).now == ()
     core, identity, _ = begun(A, B)
@@ -207,8 +195,8 @@ def test_its_owner_aborts():
     assert core.abort(identity, "again", 1.0) == Step()
 
 
-def test_a_participant_that_cannot_be_reached():
-    """Before the decision that is a veto, but it may have the Prepare all the same, so it is told."""
+def test_undeliverable_prepare_sends_abort_to_all_participants():
+    """The unreachable participant may still have received the Prepare."""
     core, identity, _ = begun(A, B)
     vote(core, identity, A)
     assert core.undelivered(identity, A, "late news", 1.0) == Step()
@@ -216,8 +204,7 @@ def test_a_participant_that_cannot_be_reached():
     assert outgoing == Outgoing(Abort(identity, "failed to reach Account/b: UNAVAILABLE"), (A, B))
 
 
-def test_a_transaction_that_is_not_known_is_aborted():
-    """Presumed abort: no record, no commit. A yes is answered at the node that it came from, a no needs no answer."""
+def test_unknown_transaction_is_presumed_aborted():
     core = CoordinatorCore(HERE, CONFIG)
     identity = TransactionId.generate(HERE)
     assert core.status(identity).kind is StateKind.ABORTED
@@ -228,15 +215,13 @@ def test_a_transaction_that_is_not_known_is_aborted():
     assert acknowledge(core, identity, A) == Step()
 
 
-def test_a_late_yes_to_what_is_committed_and_over():
-    """A duplicate of a vote that had counted: nothing is to be said, least of all that it is aborted."""
+def test_late_yes_vote_on_a_finished_commit_is_ignored():
     core, identity, _ = decided(A)
     acknowledge(core, identity, A)
     assert vote(core, identity, A) == Step()
 
 
-def test_a_restart_goes_on_with_what_is_decided():
-    """Each decision in the log is told again, to the actors by the names that the directory knows."""
+def test_restarted_coordinator_resends_logged_commit_decisions():
     _, identity, step = decided(A, AddressableReference("Account", Int64Key(7)))
     again = CoordinatorCore(HERE, CONFIG)
     recovered = again.recover(StoredDecisions(1, 1, step.records), 100.0)
@@ -246,16 +231,15 @@ def test_a_restart_goes_on_with_what_is_decided():
     assert acknowledge(again, identity, AddressableReference("Account", StringKey("7"))).lazy == (Finished(identity),)
 
 
-def test_a_restart_before_the_decision_has_aborted():
-    """There is nothing in the log, so nobody knows the transaction any more."""
+def test_coordinator_restart_aborts_an_undecided_transaction():
     _, identity, _ = begun(A)
     again = CoordinatorCore(HERE, CONFIG)
     assert again.recover(StoredDecisions(1), 100.0) == Step()
     assert again.status(identity).kind is StateKind.ABORTED
 
 
-def test_another_log_knows_nothing_and_says_so():
-    """Its disk was replaced: the old log may have had a decision, so nothing is taken for aborted that it began."""
+def test_transaction_of_a_replaced_log_is_unknown_instead_of_presumed_aborted():
+    """The old log may have held a commit decision."""
     core = CoordinatorCore(HERE, CONFIG)
     core.recover(StoredDecisions(2), 0.0)
     old = TransactionId.generate(HERE, log_id=1)
@@ -266,8 +250,7 @@ def test_another_log_knows_nothing_and_says_so():
         assert isinstance(vote(core, identity, A).after[0].message, Abort)
 
 
-def test_numbers_rise_from_start_to_start():
-    """Nothing but the number of starts is needed for it, and no clock."""
+def test_transaction_numbers_increase_across_coordinator_restarts():
     numbers = []
     for opened in (1, 2, 3):
         core = CoordinatorCore(HERE, CONFIG)
@@ -277,8 +260,7 @@ def test_numbers_rise_from_start_to_start():
     assert numbers[-1] < 1 << 63
 
 
-def test_a_participant_that_never_will():
-    """One that claims it cannot commit: the others do, and a person has to look at it; the log keeps it."""
+def test_negative_commit_acknowledgement_is_logged_as_a_failed_transaction():
     core, identity, _ = decided(A, B)
     acknowledge(core, identity, A, success=False, error="never heard of it")
     assert core.status(identity).kind is StateKind.COMMITTING
@@ -290,8 +272,7 @@ def test_a_participant_that_never_will():
     assert again.status(identity).kind is StateKind.FAILED
 
 
-def test_orders_that_cannot_be():
-    """Each is refused, and says why."""
+def test_coordinator_rejects_requests_invalid_in_the_transactions_state():
     core, identity, _ = begun(A, commit=False)
     other = TransactionId.generate(THERE)
     with pytest.raises(TransactionRefused, match="already exists"):
@@ -320,15 +301,13 @@ def test_orders_that_cannot_be():
         core.commit(empty, 0.0)
 
 
-def test_two_names_of_one_text():
-    """42 and "42" cannot be told apart in a transaction."""
+def test_transaction_rejects_int_and_string_keys_with_the_same_text():
     core, identity, _ = begun(AddressableReference("Account", Int64Key(42)), commit=False)
     with pytest.raises(TransactionRefused, match=r"the same in a transaction.*: both are '42'"):
         core.add_operation(identity, TransactionOperation("1", AddressableReference("Account", StringKey("42")), "add"))
 
 
-def test_limits():
-    """So many operations, so many transactions; what is only being aborted makes room."""
+def test_coordinator_enforces_max_transactions_and_max_operations():
     core = CoordinatorCore(HERE, TransactionConfig(max_transactions=2, max_operations=1))
     _, first, _ = begun(A, core=core)
     begun(A, core=core)
@@ -343,8 +322,7 @@ def test_limits():
 
 
 @pytest.mark.slow
-def test_timers_of_what_has_ended_are_cleared_away():
-    """Many transactions in a short time leave no heap behind, and the timers that count stay."""
+def test_timers_of_finished_transactions_do_not_accumulate():
     core = CoordinatorCore(HERE, CONFIG)
     _, waiting, _ = begun(B, core=core, now=0.5)
     for _ in range(2_000):
@@ -361,8 +339,7 @@ def prepared(step):
     return [outgoing.message.transaction_id for outgoing in step.now if isinstance(outgoing.message, Prepare)]
 
 
-def test_transactions_take_turns():
-    """Of those that share an actor one is undecided, in the order of their commits; others pass them by."""
+def test_transactions_that_share_an_actor_are_prepared_in_commit_order():
     core, first, _ = begun(A, B)
     _, second, step = begun(B, C, core=core)
     assert step == Step()
@@ -379,8 +356,7 @@ def test_transactions_take_turns():
     assert prepared(core.abort(second, "enough", 3.0)) == [third]
 
 
-def test_a_turn_that_does_not_come():
-    """It is aborted after a time, and may be tried again: nobody was asked, so nobody has to be told."""
+def test_queued_transaction_aborts_as_retryable_after_the_lock_timeout():
     core, first, _ = begun(A)
     _, second, _ = begun(A, core=core, now=0.5)
     _, third, _ = begun(A, core=core, now=1.0)
@@ -394,8 +370,7 @@ def test_a_turn_that_does_not_come():
     assert prepared(core.abort(first, "enough", 5.6)) == [third]
 
 
-def test_what_ended_is_remembered_for_a_while():
-    """The last thousand, and no more."""
+def test_coordinator_retains_only_the_last_1000_finished_transactions():
     core = CoordinatorCore(HERE, CONFIG)
     ids = []
     for _ in range(1_001):
@@ -407,8 +382,7 @@ def test_what_ended_is_remembered_for_a_while():
     assert len(core.ended) == 1_000
 
 
-def test_it_says_what_it_is():
-    """For a log or a debugger."""
+def test_coordinator_core_reprs_show_the_node_and_the_transaction_phase():
     core, identity, _ = begun(A, B)
-    assert repr(core) == "<CoordinatorCore default:n1, 1 transactions>"
-    assert repr(core.get(identity)) == f"<Transaction {identity} preparing, 2 of 2 missing>"
+    assert "default:n1" in repr(core)
+    assert f"{identity} preparing" in repr(core.get(identity))

@@ -1,4 +1,4 @@
-"""What coordinators and participants do alike: a step's promises, the clock, and messages that are on their way."""
+"""The driver of coordinators and participants: durability order, timers and in-flight messages."""
 
 from contextlib import asynccontextmanager
 
@@ -85,15 +85,13 @@ STEP = Step(
 )
 
 
-async def test_a_step_is_done_in_its_order():
-    """What may be sent now, the records, and then the rest with the news."""
+async def test_driver_writes_records_before_dependent_messages_and_events():
     async with driven() as thing:
         thing.driver.do(STEP)
         assert thing.order == ["now", "record", "after", "news"]
 
 
-async def test_after_the_log_has_failed_nothing_is_said():
-    """What rests on the record is not, nor any later step; who asks for what is durable is told why."""
+async def test_driver_sends_nothing_after_its_log_fails():
     async with driven("write") as thing:
         thing.driver.do(STEP)
         failure = thing.driver.failure
@@ -105,7 +103,7 @@ async def test_after_the_log_has_failed_nothing_is_said():
             await thing.driver.sync()
 
 
-async def test_a_log_that_fails_ends_what_is_being_said():
+async def test_log_failure_cancels_in_flight_requests():
     """A Prepare that is tried again would lock actors for a coordinator that cannot decide."""
     async with driven("write") as it:
         asked, answered = [], []
@@ -121,8 +119,7 @@ async def test_a_log_that_fails_ends_what_is_being_said():
         assert answered == []
 
 
-async def test_the_clock_is_kept():
-    """What is due is done at its time, and a nudge tells of what is due earlier."""
+async def test_nudged_driver_ticks_the_core_when_a_timer_is_due():
     async with driven() as thing:
         await turns(3)
         thing.core.time = anyio.current_time()
@@ -130,8 +127,7 @@ async def test_the_clock_is_kept():
         await until(lambda: thing.order == ["tick"])
 
 
-async def test_one_message_is_a_reply():
-    """The one that the caller delivers: at once, or when what it rests on is durable; the others go their way."""
+async def test_driver_replies_only_after_the_steps_records_are_durable():
     async with driven() as thing:
         replies = []
         thing.driver.reply(Step(now=(Outgoing("no"),), lazy=("late",)), replies.append)
@@ -141,15 +137,14 @@ async def test_one_message_is_a_reply():
         assert thing.order == ["late", "vote", "said: yes", "more"]
 
 
-async def test_a_reply_that_will_never_be_durable():
-    """Nobody hears it."""
+async def test_reply_is_not_sent_if_its_log_write_fails():
     async with driven("write") as thing:
         thing.driver.reply(Step(records=("vote",), after=(Outgoing("yes"),)), thing.order.append)
         assert thing.order == [thing.driver.failure]
 
 
-async def test_a_message_is_in_flight_until_its_answer_is_there():
-    """Not while the answer is taken: what follows may be the same message."""
+async def test_request_stops_being_in_flight_before_its_response_callback_runs():
+    """The callback may send the same message again."""
     async with driven() as thing:
         answer, taken = anyio.Event(), []
 
@@ -171,8 +166,7 @@ async def test_a_message_is_in_flight_until_its_answer_is_there():
         inherited_deadline.set(None)
 
 
-async def test_once_it_is_closed_nothing_begins():
-    """Neither steps nor messages; the log is closed, and a second opening is refused."""
+async def test_closed_driver_ignores_work_and_cannot_be_reopened():
     async with driven() as thing:
         pass
     assert thing.log.closed
@@ -185,8 +179,7 @@ async def test_once_it_is_closed_nothing_begins():
         await thing.driver.open()
 
 
-async def test_a_log_that_cannot_be_read():
-    """Opening says so, and leaves nothing open."""
+async def test_driver_closes_its_log_when_loading_it_fails():
     thing = Driven("load")
     with pytest.raises(StorageError, match="nothing can be read"):
         await thing.driver.open()

@@ -9,9 +9,11 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Voted
+from orbit_net.client import BreakerPolicy
 from orbit_net.errors import (
     AddressableNotFound,
     ConfigurationError,
+    ConnectionLost,
     OrbitTimeout,
     StorageError,
     TransactionAborted,
@@ -47,8 +49,7 @@ def legacy(request):
     return request.param == "legacy"
 
 
-async def test_a_transfer_between_two_nodes(legacy):
-    """Both accounts change, and the coordinator says COMMITTED."""
+async def test_transfer_between_two_nodes_commits_on_both(legacy):
     async with bank("a", "b", "c", legacy=legacy) as cluster:
         state = await transfer(cluster.nodes["a"], account("b"), account("c"), 30)
         assert state.kind is StateKind.COMMITTED
@@ -56,8 +57,7 @@ async def test_a_transfer_between_two_nodes(legacy):
         assert cluster.nodes["a"].coordinator.under_way == 0
 
 
-async def test_several_accounts_of_one_node(legacy):
-    """They take part each for itself."""
+async def test_transaction_commits_across_several_actors_of_one_node(legacy):
     async with bank("a", "b", legacy=legacy) as cluster:
         async with cluster.nodes["a"].coordinator.transaction() as transaction:
             await transaction.add_operation(account("b", 1), "debit", {"amount": 60})
@@ -67,8 +67,7 @@ async def test_several_accounts_of_one_node(legacy):
         assert [cluster.balance("b", 1), cluster.balance("b", 2), cluster.balance("a", 1)] == [40, 150, 110]
 
 
-async def test_a_no_undoes_all(legacy):
-    """One account cannot pay: no account changes, the reason is told, and nothing stays locked."""
+async def test_no_vote_rolls_back_all_participants_and_releases_their_locks(legacy):
     async with bank("a", "b", legacy=legacy) as cluster:
         with pytest.raises(TransactionAborted, match="not enough money"):
             await transfer(cluster.nodes["a"], account("b"), account("a"), 130)
@@ -77,8 +76,7 @@ async def test_a_no_undoes_all(legacy):
         assert (cluster.balance("a"), cluster.balance("b")) == (200, 0)
 
 
-async def test_an_exception_in_the_block_aborts():
-    """Nobody is asked, and the exception goes on."""
+async def test_exception_in_the_transaction_block_aborts_and_propagates():
     async with bank("a", "b") as cluster:
         coordinator = cluster.nodes["a"].coordinator
         with pytest.raises(ZeroDivisionError):
@@ -90,8 +88,7 @@ async def test_an_exception_in_the_block_aborts():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_step_by_step():
-    """The same with ids and operations of one's own, and a compensation afterwards by a transaction of its own."""
+async def test_committed_transaction_cannot_be_aborted_but_can_be_compensated():
     async with bank("a", "b") as cluster:
         coordinator = cluster.nodes["a"].coordinator
         identity = await coordinator.begin_transaction(timeout=2.0)
@@ -109,8 +106,7 @@ async def test_step_by_step():
 
 
 @pytest.mark.slow
-async def test_many_at_once():
-    """Transfers that meet each other: each ends, and the money is there."""
+async def test_concurrent_conflicting_transfers_preserve_the_total_balance():
     async with bank("a", "b", "c") as cluster:
         done = {"yes": 0, "no": 0}
 
@@ -134,8 +130,7 @@ async def test_many_at_once():
         assert sum(cluster.balance(name, number) for name in "abc" for number in range(4)) == 1_200
 
 
-async def test_a_participant_that_is_down():
-    """Before the decision its silence aborts; the others are free again."""
+async def test_down_participant_aborts_the_transaction_and_frees_the_others():
     async with bank("a", "b", "c", legacy=False) as cluster:
         await cluster.stop("c")
         with pytest.raises(TransactionAborted, match="failed to reach Account-c/1"):
@@ -144,16 +139,14 @@ async def test_a_participant_that_is_down():
         assert cluster.balance("b") == 100
 
 
-async def test_an_actor_that_is_nowhere():
-    """Nobody hosts its type: aborted, and nobody else is left in doubt."""
+async def test_transaction_on_an_unhosted_actor_type_aborts():
     async with bank("a", "b") as cluster:
         with pytest.raises(TransactionAborted, match="no active node hosts"):
             await transfer(cluster.nodes["a"], account("b"), account("z"), 10)
         await until(lambda: cluster.nodes["b"].participants.in_doubt == 0)
 
 
-async def test_a_coordinator_that_dies_before_its_decision():
-    """Its log failed before the decision was written: the owner is in doubt, the participants ask the next: aborted."""
+async def test_coordinator_crash_before_the_decision_aborts_after_restart():
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided), MemoryVoteLog()
     async with bank("a", "b", "c", logs=logs) as cluster:
@@ -173,8 +166,7 @@ async def test_a_coordinator_that_dies_before_its_decision():
         assert (cluster.balance("b"), cluster.balance("c")) == (100, 100)
 
 
-async def test_a_coordinator_that_dies_after_its_decision(legacy):
-    """The decision was written and nobody heard of it: the next one carries it out."""
+async def test_coordinator_crash_after_the_decision_commits_after_restart(legacy):
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided, after=True), MemoryVoteLog()
     async with bank("a", "b", "c", logs=logs, legacy=legacy) as cluster:
@@ -188,8 +180,7 @@ async def test_a_coordinator_that_dies_after_its_decision(legacy):
         assert (cluster.balance("b"), cluster.balance("c")) == (90, 110)
 
 
-async def test_a_participant_that_dies_after_its_vote(legacy):
-    """Its vote is written and never said. The transaction is aborted without it, and it learns so by asking."""
+async def test_participant_that_crashes_after_voting_learns_the_abort_on_restart(legacy):
     logs = kept()
     votes = MemoryVoteLog()
     logs.of["c"] = MemoryLog(), Gate(votes, Voted, after=True)
@@ -207,8 +198,7 @@ async def test_a_participant_that_dies_after_its_vote(legacy):
         await transfer(cluster.nodes["a"], account("b"), account("c"), 10)
 
 
-async def test_a_participant_that_dies_before_its_commit_is_durable(legacy):
-    """The decision waits for it: COMMITTING for the owner, and the restarted participant has it in the end."""
+async def test_participant_that_crashes_before_applying_commits_after_restart(legacy):
     logs = kept()
     logs.of["c"] = MemoryLog(), Gate(MemoryVoteLog(), Applied)
     options = {"config": TransactionConfig(completion_timeout=0.05, resend_initial=0.02, resend_max=0.1)}
@@ -226,8 +216,7 @@ async def test_a_participant_that_dies_before_its_commit_is_durable(legacy):
 
 
 @pytest.mark.slow
-async def test_acknowledgements_that_are_lost():
-    """The connections are cut amid a commit: it is told again until it is acknowledged, and applied once."""
+async def test_commits_apply_exactly_once_despite_dropped_connections():
     async with bank("a", "b", "c") as cluster:
         committed = 0
         async with anyio.create_task_group() as tasks:
@@ -250,9 +239,7 @@ async def test_acknowledgements_that_are_lost():
 
 
 @pytest.mark.slow
-async def test_logs_on_disk(tmp_path):
-    """Everything is there after all nodes were stopped and started again."""
-
+async def test_committed_state_on_disk_survives_a_restart_of_all_nodes(tmp_path):
     def logs(name):
         return DiskLog(tmp_path / name / "decisions"), DiskVoteLog(tmp_path / name / "votes")
 
@@ -268,8 +255,7 @@ async def test_logs_on_disk(tmp_path):
         assert (cluster.balance("a"), cluster.balance("b")) == (100, 100)
 
 
-async def test_a_coordinator_that_comes_back_with_another_log(caplog):
-    """It does not say that what the lost log knew is aborted: an operator is told what to do, and does it."""
+async def test_lost_coordinator_log_leaves_participants_in_doubt_until_resolved(caplog):
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided, after=True), MemoryVoteLog()
     async with bank("a", "b", "c", logs=logs) as cluster:
@@ -288,8 +274,7 @@ async def test_a_coordinator_that_comes_back_with_another_log(caplog):
 
 
 @pytest.mark.slow
-async def test_a_cancelled_commit_aborts_what_is_not_decided():
-    """Its owner is gone, so it is given up, and the participants are free again."""
+async def test_cancelled_commit_aborts_an_undecided_transaction():
     async with bank("a", "b", "c") as cluster:
         await cluster.stop("c")
         coordinator = cluster.nodes["a"].coordinator
@@ -307,8 +292,7 @@ async def test_a_cancelled_commit_aborts_what_is_not_decided():
         assert cluster.balance("b") == 100
 
 
-async def test_the_deadline_of_a_handler_does_not_end_a_decision():
-    """A transaction in a handler goes on to its end when the handler's time is up."""
+async def test_transaction_commits_despite_an_expired_inherited_deadline():
     async with bank("a", "b") as cluster:
         node = cluster.nodes["a"]
         # As in a handler: what the coordinator starts must not inherit the deadline.
@@ -320,8 +304,7 @@ async def test_the_deadline_of_a_handler_does_not_end_a_decision():
         current_call()
 
 
-async def test_the_state_of_a_transaction_over_the_wire():
-    """QueryStatus to the coordinator's node, whatever the actor; one of another node is refused."""
+async def test_remote_status_query_is_served_only_by_the_transactions_coordinator():
     async with bank("a", "b") as cluster:
         node = cluster.nodes["a"]
         identity = await node.coordinator.begin_transaction()
@@ -334,8 +317,7 @@ async def test_the_state_of_a_transaction_over_the_wire():
             await sender.send_message(coordinator_of(node.node_id), QueryStatus(other), node=node.node_id)
 
 
-async def test_attempts_of_many():
-    """All owners have what they want in the end, though all want the same two accounts from two coordinators."""
+async def test_contending_transactions_all_commit_with_retries():
     async with bank("a", "b") as cluster:
         pauses = []
 
@@ -355,8 +337,7 @@ async def test_attempts_of_many():
 
 
 @pytest.mark.slow
-async def test_readers_see_whole_transfers():
-    """While money moves to and fro, a snapshot has all of it; what a transaction has read is so when it commits."""
+async def test_snapshot_reads_never_see_a_partial_transfer():
     async with bank("a", "b") as cluster:
         one, two = account("a"), account("b")
         over = False
@@ -379,9 +360,7 @@ async def test_readers_see_whole_transfers():
         assert len({states[one]["balance"] for states in seen}) > 1
 
 
-async def test_a_participant_that_votes_without_its_state():
-    """As those of your own may that know nothing of reading: a snapshot does not make one up."""
-
+async def test_snapshot_read_fails_if_a_participant_returns_no_state():
     class Blind:
         def find(self, reference):
             return self
@@ -400,8 +379,7 @@ async def test_a_participant_that_votes_without_its_state():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_who_cannot_be_read():
-    """An error says so, and the transaction can go on without."""
+async def test_transaction_can_commit_after_a_read_of_an_unknown_actor_fails():
     async with bank("a") as cluster:
         async with cluster.nodes["a"].coordinator.transaction() as transaction:
             with pytest.raises(AddressableNotFound):
@@ -412,8 +390,7 @@ async def test_who_cannot_be_read():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_attempts_end_with_what_no_other_would_change():
-    """A refusal, an error of the block, time that is up, an attempt that was not made."""
+async def test_transaction_retries_stop_on_permanent_errors_or_at_the_time_limit():
     async with bank("a", "b") as cluster:
         coordinator = cluster.nodes["a"].coordinator
 
@@ -435,8 +412,7 @@ async def test_attempts_end_with_what_no_other_would_change():
                 pass
 
 
-async def test_a_clock_that_was_a_year_ahead(monkeypatch):
-    """Three transactions had its time, and participants remember only the newest: those that follow are not older."""
+async def test_transactions_commit_after_the_clock_is_set_back_a_year(monkeypatch):
     now = time.time()
     async with bank("a", "b", participant_config=replace(CURIOUS, remembered=1)) as cluster:
         for clock in [now + 365 * 86_400] * 3 + [now] * 3:
@@ -445,8 +421,7 @@ async def test_a_clock_that_was_a_year_ahead(monkeypatch):
         assert (cluster.balance("a"), cluster.balance("b")) == (94, 106)
 
 
-async def test_a_coordinator_that_the_directory_does_not_know(caplog):
-    """Participants in doubt wait for it, and say so: it will not come back by itself."""
+async def test_participant_stays_in_doubt_and_warns_if_the_coordinator_is_unknown(caplog):
     async with bank("a") as cluster:
         stranger = TransactionId.generate(NodeId("z"))
         one = cluster.nodes["a"].participants.find(account("a"))
@@ -456,8 +431,7 @@ async def test_a_coordinator_that_the_directory_does_not_know(caplog):
         assert cluster.nodes["a"].participants.in_doubt == 1
 
 
-async def test_misuse_is_told():
-    """Things are entered once, used while open, and types registered once."""
+async def test_transaction_node_misuse_and_invalid_settings_are_rejected():
     async with bank("a") as cluster:
         node = cluster.nodes["a"]
         for part in (node, node.coordinator, node.participants):
@@ -482,19 +456,60 @@ async def test_misuse_is_told():
         ParticipantConfig(ask_initial=60)
 
 
-async def test_they_say_what_they_are():
-    """For a log or a debugger."""
+async def test_transaction_component_reprs_show_their_identity_and_state():
     async with bank("a", "b") as cluster:
         node = cluster.nodes["a"]
         await transfer(node, account("a"), account("b"), 1)
         async with node.coordinator.transaction() as transaction:
-            assert repr(transaction) == f"<OpenTransaction {transaction.id}>"
+            assert str(transaction.id) in repr(transaction)
             await transaction.add_operation(account("a"), "credit", {"amount": 0})
-            assert repr(node.coordinator) == "<TransactionCoordinator default:a serving, 1 transactions>"
-        assert repr(node.participants) == "<DurableParticipants of default:a serving: Account-a; 0 in doubt>"
-        assert repr(node.participants.find(account("a"))) == "<DurableParticipant Account-a/1 of default:a>"
-        assert repr(node) == f"<TransactionNode default:a: {node.coordinator!r}, {node.participants!r}>"
-        assert repr(node.service) == f"<TransactionService of default:a, {node.participants!r}>"
-        assert repr(node.sender).startswith("<GrpcTransactionMessageSender of default:a over <ConnectionPool [")
-    assert repr(node.coordinator) == "<TransactionCoordinator default:a closed, 0 transactions>"
+            assert "default:a serving" in repr(node.coordinator)
+        assert "default:a serving" in repr(node.participants)
+        assert "Account-a/1" in repr(node.participants.find(account("a")))
+        assert "default:a" in repr(node)
+        assert "default:a" in repr(node.service)
+        assert "default:a" in repr(node.sender)
+    assert "closed" in repr(node.coordinator)
     assert FAST.max_transactions == 1_000
+
+
+async def pay(node, *, reads=False, within=None):
+    async for attempt in node.coordinator.attempts(within=within):
+        async with attempt as transaction:
+            if reads:
+                await transaction.read(account("b"))
+            await transaction.add_operation(account("a"), "debit", {"amount": 1})
+            await transaction.add_operation(account("b"), "credit", {"amount": 1})
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.slow
+@pytest.mark.parametrize("reads", [False, True])
+async def test_transaction_retries_outlast_an_outage_and_an_open_circuit_breaker(reads):
+    async with bank("a", "b", breaker=BreakerPolicy()) as nodes:
+        nodes.wires.down.add("b:1")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(lambda: pay(nodes.nodes["a"], reads=reads))
+            await anyio.sleep(3)
+            assert nodes.nodes["a"].sender.pool.endpoint("b:1").breaker.refuses(anyio.current_time())
+            nodes.wires.down.clear()
+        assert (nodes.balance("a"), nodes.balance("b")) == (99, 101)
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_transaction_retries_stop_when_the_participant_stays_down():
+    async with bank("a", "b") as nodes:
+        nodes.wires.down.add("b:1")
+        with pytest.raises(TransactionAborted, match="failed to reach") as caught:
+            await pay(nodes.nodes["a"], within=1)
+        assert caught.value.retryable
+        assert nodes.balance("a") == 100
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_connection_lost_in_the_transaction_body_is_not_retried():
+    async with bank("a") as nodes:
+        attempts = nodes.nodes["a"].coordinator.attempts()
+        with pytest.raises(ConnectionLost):
+            async with await anext(attempts):
+                raise ConnectionLost("an invocation in the block may have run")

@@ -1,4 +1,4 @@
-"""Each public coroutine of transactions is cancelled at every checkpoint, and everything works on."""
+"""Cancellation of each public coroutine of transactions at every checkpoint."""
 
 from dataclasses import replace
 
@@ -77,9 +77,7 @@ def coordinator_busy(node):
 
 
 @pytest.mark.slow
-async def test_a_whole_transaction(every):
-    """Cancelled anywhere it is committed on both or on none, and nothing of it is left."""
-
+async def test_transaction_cancelled_at_any_checkpoint_stays_atomic(every):
     async def scenario(knife, cluster):
         await knife(transfer, cluster.nodes["a"], account("a"), account("b"), 10)
         nodes = cluster.nodes.values()
@@ -94,9 +92,7 @@ async def test_a_whole_transaction(every):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["begin", "add", "abort", "state"])
-async def test_the_steps_of_the_coordinator(every, step):
-    """What was cancelled was done, or was not, and can be done again."""
-
+async def test_cancelled_coordinator_call_has_no_partial_effect(every, step):
     async def scenario(knife, cluster):
         coordinator = cluster.nodes["a"].coordinator
         identity = await coordinator.begin_transaction()
@@ -123,9 +119,7 @@ async def test_the_steps_of_the_coordinator(every, step):
     await every(scenario)
 
 
-async def test_receive(every):
-    """A vote whose delivery was cancelled counts, or can be delivered again."""
-
+async def test_vote_can_be_delivered_again_after_a_cancelled_receive(every):
     async def scenario(knife, cluster):
         coordinator = cluster.nodes["a"].coordinator
         ghost = Vote(TransactionId.generate(NodeId("a")), B1, TransactionVote.no("x"))
@@ -137,9 +131,7 @@ async def test_receive(every):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["send", "broadcast", "query"])
-async def test_the_sender(every, way):
-    """Cancelled anywhere, a message arrived or did not, and the next one does."""
-
+async def test_transaction_sender_stays_usable_after_a_cancelled_send(every, way):
     async def scenario(knife, cluster):
         sender = cluster.nodes["a"].sender
         identity = TransactionId.generate(NodeId("a"))
@@ -164,9 +156,7 @@ async def test_the_sender(every, way):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("order", ["prepare", "commit", "abort", "state"])
-async def test_participants(every, order):
-    """Cancelled anywhere, an order is carried out or not, and its repetition has the same answer."""
-
+async def test_cancelled_participant_call_can_be_repeated_idempotently(every, order):
     async def scenario(knife, cluster):
         one = cluster.nodes["b"].participants.find(B1)
         identity = TransactionId.generate(NodeId("a"))
@@ -202,9 +192,7 @@ def made(kind, path=None):
 
 
 @pytest.mark.parametrize("kind", ["coordinator", "participants", "node", "sender"])
-async def test_entering_and_leaving(kind):
-    """Nothing is left that runs, whenever it is cancelled: the test's task groups would wait for it."""
-
+async def test_cancelled_open_or_close_of_transaction_components_leaks_no_task(kind):
     async def one(knife):
         async def block():
             async with made(kind):
@@ -217,9 +205,7 @@ async def test_entering_and_leaving(kind):
 
 @pytest.mark.parametrize("kind", ["coordinator", "participants", "node"])
 @pytest.mark.parametrize("ticks", [0, 1, 2, 3, 5, 10, 50, 200])
-async def test_entering_and_leaving_with_files(kind, ticks, tmp_path):
-    """However far it came while threads work at the files, these are free and usable afterwards."""
-
+async def test_transaction_logs_can_be_reopened_after_a_cancelled_open_or_close(kind, ticks, tmp_path):
     async def block():
         async with made(kind, tmp_path):
             await anyio.lowlevel.checkpoint()
@@ -229,8 +215,7 @@ async def test_entering_and_leaving_with_files(kind, ticks, tmp_path):
         pass
 
 
-async def test_a_commit_that_waits_for_the_disk_is_durable_though_its_caller_left(tmp_path):
-    """What was cancelled while it was being written is written."""
+async def test_participant_commit_repeated_after_cancellation_is_durable_once(tmp_path):
     identity = TransactionId.generate(NodeId("x"))
     async with DurableParticipants(NodeId("b"), log=DiskVoteLog(tmp_path / "votes")) as participants:
         participants.register("Account-b", BankAccount())

@@ -1,4 +1,4 @@
-"""GrpcTransactionMessageSender against scripted nodes: what is tried again, grouping, and results target by target."""
+"""GrpcTransactionMessageSender against scripted nodes: retries, timeouts and broadcasts."""
 
 from contextlib import asynccontextmanager
 
@@ -26,7 +26,7 @@ from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, Transac
 from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
-from orbit_net.testing import MemoryNetwork
+from orbit_net.testing import MemoryNetwork, virtual_time
 from orbit_net.transactions import (
     Abort,
     Acknowledge,
@@ -128,8 +128,7 @@ async def sending(config=QUICK, breaker=None, **services):
                 await wires.close()
 
 
-def test_the_table():
-    """Every kind has its row; the delays and their number are those of the documentation."""
+def test_retry_table_has_the_documented_policy_for_every_message_kind():
     table = retry_table(TransportConfig())
     assert {kind.__name__ for kind in table} == set(MESSAGES)
     for kind, policy in table.items():
@@ -147,8 +146,7 @@ def test_the_table():
 
 @pytest.mark.parametrize("way", ["send", "broadcast"])
 @pytest.mark.parametrize("kind", MESSAGES)
-async def test_what_is_tried_again(kind, way):
-    """A node that is overloaded is asked as often as the table says for the kind, whichever way it goes."""
+async def test_unavailable_is_retried_as_often_as_the_message_kind_allows(kind, way):
     node = Scripted(*[Status.UNAVAILABLE] * 9)
     async with sending(a=node) as (sender, _):
         if way == "send":
@@ -162,8 +160,7 @@ async def test_what_is_tried_again(kind, way):
 
 
 @pytest.mark.parametrize("status", [Status.INVALID_ARGUMENT, Status.NOT_FOUND, Status.PERMISSION_DENIED])
-async def test_what_is_never_tried_again(status):
-    """It is an answer; asking again would not help."""
+async def test_sender_does_not_retry_permanent_status_codes(status):
     node = Scripted(status, status)
     async with sending(a=node) as (sender, _):
         with pytest.raises(RpcError) as raised:
@@ -174,8 +171,7 @@ async def test_what_is_never_tried_again(status):
         assert len(node.heard) == 2
 
 
-async def test_after_a_failure_it_succeeds():
-    """The second attempt is answered, and nobody hears of the first."""
+async def test_sender_repeats_the_same_request_after_a_transient_failure():
     reply = TransactionMessageConverter.to_proto(Vote(ID, actor("a"), TransactionVote.yes()))
     node = Scripted(Status.RESOURCE_EXHAUSTED, TransactionMessageResponse(success=True, reply=reply))
     async with sending(a=node) as (sender, _):
@@ -191,8 +187,7 @@ async def test_after_a_failure_it_succeeds():
         assert second.inline_reply
 
 
-async def test_a_refusal():
-    """The actor says no: TransactionRefused with its reason, which is not tried again."""
+async def test_participant_rejection_raises_transaction_refused_without_retry():
     node = Scripted(TransactionMessageResponse(error_message="never prepared"), TransactionMessageResponse())
     async with sending(a=node) as (sender, _):
         with pytest.raises(TransactionRefused, match=r"^never prepared$"):
@@ -202,8 +197,7 @@ async def test_a_refusal():
         assert len(node.heard) == 2
 
 
-async def test_nowhere_to_go():
-    """The resolver's errors, and a node that nobody reaches."""
+async def test_send_fails_for_an_unknown_actor_unknown_node_or_unreachable_node():
     async with sending(a=Scripted()) as (sender, wires):
         with pytest.raises(AddressableNotFound):
             await sender.send_message(actor("z"), Commit(ID))
@@ -215,8 +209,7 @@ async def test_nowhere_to_go():
         assert not wires.streams
 
 
-async def test_a_broadcast_is_grouped_by_node():
-    """One request to each node, to all at the same time, with the operations of its own actors."""
+async def test_broadcast_sends_one_concurrent_request_per_node():
     both = anyio.Event()
     waiting = []
 
@@ -245,8 +238,7 @@ async def test_a_broadcast_is_grouped_by_node():
 
 
 @pytest.mark.slow
-async def test_a_large_broadcast_is_split():
-    """A node takes a thousand targets at a time."""
+async def test_broadcast_is_split_into_requests_of_at_most_1000_targets():
     node = Scripted()
     targets = [actor("a", number) for number in range(2_001)]
     operations = tuple(TransactionOperation(str(n), target, "x") for n, target in enumerate(targets))
@@ -256,8 +248,7 @@ async def test_a_large_broadcast_is_split():
     assert sizes == [(1, 1), (1_000, 1_000), (1_000, 1_000)]
 
 
-async def test_the_result_says_which_failed():
-    """One node is down, one actor is nowhere, one refuses: the others are delivered."""
+async def test_broadcast_result_reports_the_error_of_each_failed_target():
     answers = [TransactionMessageResponse(success=True), TransactionMessageResponse(error_message="no")]
     node = Scripted(BroadcastMessageResponse(successful_sends=1, failed_sends=1, errors=["x"], results=answers))
     targets = [actor("a", 1), actor("gone"), actor("z"), actor("a", 2)]
@@ -274,8 +265,7 @@ async def test_the_result_says_which_failed():
         assert str(result).startswith("1 of 4 delivered; Account-gone/1: UNAVAILABLE")
 
 
-async def test_nodes_that_only_count():
-    """All or none is plain from the counts; when some failed each is asked by itself, for a duplicate is harmless."""
+async def test_partial_broadcast_failure_without_details_is_resent_per_target():
     none = BroadcastMessageResponse(successful_sends=2)
     single = BroadcastMessageResponse(failed_sends=1, errors=["Account-a/1: no"])
     some = BroadcastMessageResponse(successful_sends=1, failed_sends=1, errors=["no"])
@@ -294,8 +284,7 @@ async def test_nodes_that_only_count():
         ]
 
 
-async def test_a_response_that_does_not_fit():
-    """Results for others than were asked for are no results."""
+async def test_broadcast_response_with_too_few_results_is_a_decode_error():
     node = Scripted(BroadcastMessageResponse(results=[TransactionMessageResponse(success=True)]))
     async with sending(a=node) as (sender, _):
         result = await sender.broadcast_message([actor("a", 1), actor("a", 2)], Commit(ID))
@@ -303,8 +292,7 @@ async def test_a_response_that_does_not_fit():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_the_time_is_sent_and_kept():
-    """The deadline of the call is the given time, over all attempts."""
+async def test_send_timeout_is_propagated_as_the_call_deadline():
     seen = []
 
     class Slow(Scripted):
@@ -320,8 +308,7 @@ async def test_the_time_is_sent_and_kept():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_a_broadcast_that_reaches_nobody(caplog):
-    """The result says it and raises on demand, and the log has one WARNING; one that reaches somebody is not one."""
+async def test_broadcast_warns_once_only_if_it_reaches_no_target(caplog):
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
         some = await sender.broadcast_message([actor("a"), actor("gone")], Commit(ID))
         assert not some.reached_nobody
@@ -346,11 +333,7 @@ async def test_a_broadcast_that_reaches_nobody(caplog):
         empty.raise_for_failures()
 
 
-async def test_a_node_that_fails_again_and_again_is_left_alone():
-    """After five failures its circuit is open: ConnectError at once, and other nodes are served.
-
-    It is a NetworkError from the first message to the last, with a status where a call was made.
-    """
+async def test_circuit_breaker_opens_only_for_the_repeatedly_failing_node():
     breaker = BreakerPolicy(failures=5, isolation=60.0)
     async with sending(TransportConfig(retry_attempts=0), breaker, a=Scripted()) as (sender, _):
         for _ in range(5):
@@ -364,8 +347,7 @@ async def test_a_node_that_fails_again_and_again_is_left_alone():
         assert result.succeeded == (actor("a"),)
 
 
-async def test_its_pool_lives_with_it(monkeypatch):
-    """A pool of its own is cleaned up while it is entered, and closed when it is left."""
+async def test_sender_cleans_up_its_own_pool_while_open_and_closes_it_on_exit(monkeypatch):
     cleaned = anyio.Event()
     monkeypatch.setattr(pool_module, "CLEANUP_INTERVAL", 0.01)
     asked = []
@@ -391,7 +373,59 @@ async def test_its_pool_lives_with_it(monkeypatch):
         GrpcTransactionMessageSender(HERE, StaticNodeResolver([]), TransportConfig(), pool=sender.pool)
 
 
-def test_the_intervals_are_those_of_the_documentation():
-    """Every five minutes, what was idle for ten."""
+def test_pool_cleans_every_five_minutes_connections_idle_for_ten():
     assert (pool_module.CLEANUP_INTERVAL, pool_module.MAX_IDLE) == (300.0, 600.0)
     assert Delivery().error is None
+
+
+THERE = NodeId("there")
+ACTOR = AddressableReference("Account", StringKey("1"))
+UNANSWERED = [
+    Prepare(ID, ()),
+    Commit(ID),
+    Abort(ID, "no"),
+    Acknowledge(ID, ACTOR, success=True),
+    QueryStatus(ID),
+    StatusResponse(ID, TransactionState(StateKind.COMMITTED)),
+]
+
+
+class Mute(TransactionServiceBase):
+    """Counts and says nothing."""
+
+    def __init__(self):
+        self.asked = 0
+
+    async def send_transaction_message(self, request):
+        self.asked += 1
+        await anyio.sleep_forever()
+
+    async def broadcast_transaction_message(self, request):
+        await self.send_transaction_message(request)
+
+
+@pytest.mark.parametrize("way", ["send", "broadcast"])
+@pytest.mark.parametrize("message", UNANSWERED, ids=lambda message: type(message).__name__)
+async def test_each_attempt_to_a_silent_node_gets_the_full_request_timeout(message, way):
+    mute, config = Mute(), TransportConfig(request_timeout=20.0)
+    resolver = StaticNodeResolver([NodeInfo(THERE, "there", 1, NodeCapabilities(("Account",)))])
+    async with virtual_time(), Server([mute]) as server, anyio.create_task_group() as tasks:
+        network = MemoryNetwork(tasks)
+        network.serve("there:1", server.serve_stream)
+        async with (
+            ConnectionPool(config, connector=network.connect) as pool,
+            GrpcTransactionMessageSender(HERE, resolver, pool=pool) as sender,
+        ):
+            began = anyio.current_time()
+            if way == "send":
+                with pytest.raises(OrbitTimeout):
+                    await sender.send_message(ACTOR, message)
+            else:
+                result = await sender.broadcast_message([ACTOR], message)
+                assert isinstance(result.failed[ACTOR], OrbitTimeout)
+            attempts = 1 if retry_table(config)[type(message)] is None else 4
+            assert mute.asked == attempts
+            assert anyio.current_time() - began == pytest.approx(20.0 * attempts, abs=5)
+        server.close()
+        await network.close()
+        tasks.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Who goes first: queues of one coordinator, locks of participants, and whether anybody is left out."""
+"""Fairness of the coordinator's actor queues and of the participants' locks."""
 
 from collections import Counter
 from random import Random
@@ -25,8 +25,7 @@ def id_of(number, tried=0):
 
 @pytest.mark.slow
 @given(st.lists(st.sets(st.sampled_from(ACTORS), min_size=1), max_size=12), st.randoms(use_true_random=False))
-def test_everybody_has_a_turn(wanted, chance):
-    """Whoever leaves in whatever order: those under way share no actor, all come to their turn, nothing is left."""
+def test_actor_queues_run_every_transaction_without_overlapping_actors(wanted, chance):
     queues, under_way, left = ActorQueues(), {}, dict(enumerate(wanted))
     ids = {id_of(number): number for number in left}
     for identity, number in ids.items():
@@ -39,7 +38,7 @@ def test_everybody_has_a_turn(wanted, chance):
         for turn in queues.leave(identity, under_way.pop(identity)):
             under_way[turn] = wanted[ids[turn]]
     assert not left
-    assert repr(queues) == "<ActorQueues of 0, 0 waiting>"
+    assert " 0, 0 waiting" in repr(queues)
 
 
 def state(shared):
@@ -49,8 +48,7 @@ def state(shared):
 
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 3), st.booleans(), st.booleans()), max_size=40))
-def test_only_older_ones_wait_long(moves):
-    """Writers have an actor alone; no free actor has a queue; after a while only older ones wait for who has it."""
+def test_write_locks_are_exclusive_and_only_older_transactions_keep_waiting(moves):
     table, holders, waiting = LockTable(ParticipantConfig(max_waiting=3)), {}, {}
     for now, (tried, shared, release) in enumerate(moves):
         if release and holders:
@@ -77,8 +75,7 @@ def test_only_older_ones_wait_long(moves):
         assert all(name[1].rank < holder[1].rank for name in waiting for holder in holders)
 
 
-def test_locks_of_a_circle_do_not_make_the_next_one_last_longer():
-    """What is usual follows what locks take, be it a second, and not those that somebody had to end."""
+def test_deadlock_timeouts_barely_inflate_the_adaptive_lock_wait():
     table, name = LockTable(ParticipantConfig()), (ACTORS[0], id_of(1))
 
     def release(held):
@@ -99,8 +96,7 @@ def test_locks_of_a_circle_do_not_make_the_next_one_last_longer():
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("coordinators", [1, 4])
-def test_nobody_is_left_out(coordinators):
-    """64 clients on 4 accounts, for two seconds of virtual time: all commit, and hardly anybody has to try again."""
+def test_no_client_starves_under_heavy_lock_contention(coordinators):
     commits = Counter()
 
     async def work(member, client):

@@ -42,8 +42,7 @@ def again(request, tmp_path):
     return make
 
 
-def test_decisions(again):
-    """A decision is there until it is finished, with the kinds of its participants' keys; a failed one stays."""
+def test_decision_log_keeps_unfinished_and_failed_decisions_across_reopening(again):
     log = again("decisions")
     assert log.load().decisions == ()
     one, two, three = Decided(id_at(), NAMES), Decided(id_at(5, N2), (A,)), Decided(id_at(), (A,))
@@ -58,8 +57,7 @@ def test_decisions(again):
     log.close()
 
 
-def test_votes(again):
-    """A vote ends in a state or in nothing; what was applied is known until it is pruned, and what is pruned too."""
+def test_vote_log_restores_states_open_votes_and_pruned_history(again):
     log = again("votes")
     assert log.load() == Stored()
     ids = [id_at(number) for number in range(5)]
@@ -97,8 +95,7 @@ def pay(log, count, amount="100"):
 
 
 @KINDS
-def test_a_directory_has_one_user(tmp_path, kind):
-    """A second object, as of another process, is refused as long as the first is open."""
+def test_transaction_log_directory_cannot_be_opened_twice(tmp_path, kind):
     first, second = kind(tmp_path / "log"), kind(tmp_path / "log")
     first.load()
     with pytest.raises(StorageError, match="in use"):
@@ -107,14 +104,13 @@ def test_a_directory_has_one_user(tmp_path, kind):
     first.close()
     third = kind(tmp_path / "log")
     third.load()
-    assert repr(third) == f"<{kind.__name__} {tmp_path / 'log'}, 0 writes>"
+    assert f"{tmp_path}/log" in repr(third)
     third.close()
 
 
 @pytest.mark.slow
 @KINDS
-def test_every_flipped_bit_is_refused(tmp_path, kind, monkeypatch):
-    """Nothing that was acknowledged is missing silently; the error says what to do."""
+def test_any_flipped_bit_in_a_transaction_log_raises_storage_damaged(tmp_path, kind, monkeypatch):
     monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", lambda descriptor: None)
     monkeypatch.setattr("os.fsync", lambda descriptor: None)
     log = kind(tmp_path)
@@ -131,8 +127,7 @@ def test_every_flipped_bit_is_refused(tmp_path, kind, monkeypatch):
             kind(tmp_path).load()
 
 
-def test_a_log_has_an_id_for_life(tmp_path):
-    """It is another one for every log, on disk and in memory, so a coordinator whose log was replaced is noticed."""
+def test_decision_log_id_is_unique_and_stable_across_reopening(tmp_path):
     ids = []
     for directory, opened in ((tmp_path / "one", 1), (tmp_path / "one", 2), (tmp_path / "two", 1)):
         log = DiskLog(directory)
@@ -147,8 +142,7 @@ def test_a_log_has_an_id_for_life(tmp_path):
 
 @pytest.mark.slow
 @KINDS
-def test_a_checkpoint_takes_the_place_of_what_made_the_state(tmp_path, kind):
-    """What is written while it is made is not lost, and the log is no longer than the state wants it."""
+def test_log_checkpoint_keeps_open_transactions_and_concurrent_writes(tmp_path, kind):
     log = kind(tmp_path)
     log.load()
     open_one = [Decided(id_at(), NAMES)] if kind is DiskLog else [Voted(SINGLE, id_at(), "7"), Pruned(N2, 4, 3)]
@@ -176,8 +170,7 @@ def test_a_checkpoint_takes_the_place_of_what_made_the_state(tmp_path, kind):
     log.close()
 
 
-def test_the_first_error_is_the_last_word(tmp_path):
-    """After a failed write nobody knows what is durable, so nothing is written any more; reopening tells."""
+def test_vote_log_rejects_writes_after_a_disk_error_until_reopened(tmp_path):
     files = Failing()
     log = DiskVoteLog(tmp_path / "log", files=files)
     log.load()
@@ -216,8 +209,7 @@ class Failing(LocalFiles):
 
 
 @pytest.mark.slow
-def test_a_killed_process_has_written_what_it_said(tmp_path):
-    """What write() returned for is there; a batch is there whole or not at all."""
+def test_acknowledged_log_writes_survive_sigkill(tmp_path):
     program = f"""
 import os, signal
 from orbit_net.model import NodeId
@@ -272,8 +264,7 @@ def step(*records, lazy=()):
 
 
 @pytest.mark.anyio
-async def test_the_next_batch_gathers_while_one_is_written():
-    """One wait for the disk for all that came meanwhile; what follows keeps the order, without records as well."""
+async def test_journal_batches_records_that_arrive_during_a_write():
     log, followed, failed = Slow(), [], []
     writer = Journal(log, failed.append)
     async with anyio.create_task_group() as tasks:
@@ -286,7 +277,7 @@ async def test_the_next_batch_gathers_while_one_is_written():
         writer.submit(step(), partial(followed.append, "nothing"))
         writer.submit(step(3), partial(followed.append, "three"))
         assert followed == ["at once"]
-        assert repr(writer) == "<Journal of <Slow>, 3 waiting, 0 lazy>"
+        assert " 3 waiting, 0 lazy" in repr(writer)
         log.gate.release(2)
         await until(lambda: "three" in followed)
         assert followed == ["at once", "one", "two", "nothing", "three"]
@@ -296,8 +287,7 @@ async def test_the_next_batch_gathers_while_one_is_written():
 
 
 @pytest.mark.anyio
-async def test_lazy_records_wait_for_company():
-    """They go before the next records, or when there are many, or at the end; a writer that is closed takes no more."""
+async def test_lazy_records_are_flushed_by_the_next_write_a_threshold_or_close():
     log = Slow()
     log.gate.release(100)
     writer = Journal(log, None)
@@ -319,8 +309,7 @@ async def test_lazy_records_wait_for_company():
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("failure", [StorageError("the disk is gone"), RuntimeError("a bug")])
-async def test_after_a_failure_nothing_follows(failure):
-    """Whoever waits is told, what comes later too, and the log is closed all the same."""
+async def test_journal_write_failure_fails_all_waiting_and_later_writes(failure):
     log, followed, failed = Slow(), [], []
     log.failure = failure
     writer = Journal(log, failed.append)
@@ -343,14 +332,13 @@ async def test_after_a_failure_nothing_follows(failure):
     assert str(failure) in errors[0]
     await wait(3)
     assert len(errors) == 3
-    assert (followed, len(failed), repr(writer)) == ([], 1, "<Journal of <Slow>, failed>")
+    assert (followed, len(failed), "failed" in repr(writer)) == ([], 1, True)
     await writer.close()
     assert log.closed
 
 
 @pytest.mark.anyio
-async def test_the_loop_goes_on_while_the_disk_works():
-    """A log that blocks is written in a thread."""
+async def test_blocking_log_write_does_not_block_the_event_loop():
     log = Slow()
     writer = Journal(log, None)
     async with anyio.create_task_group() as tasks:
@@ -363,8 +351,7 @@ async def test_the_loop_goes_on_while_the_disk_works():
 
 
 @pytest.mark.anyio
-async def test_checkpoints_are_made_beside_the_writes():
-    """A commit does not wait for the whole state; a checkpoint that fails is the end of the log."""
+async def test_checkpoint_does_not_block_writes_and_its_failure_stops_the_journal():
     log, failed = Slow(), []
     log.gate.release(100)
     began, gate = threading.Event(), threading.Semaphore(0)

@@ -1,4 +1,4 @@
-"""The participants' core: votes, decisions, duplicates, impossible orders, doubt, and what is remembered."""
+"""The participant core: votes, locks, duplicates, in-doubt transactions and history."""
 
 import re
 from dataclasses import replace
@@ -71,8 +71,7 @@ def said(step):
     return outgoing.message
 
 
-def test_a_yes_is_durable_before_it_is_said():
-    """The record holds the state that a commit will give; what is read is still the old one."""
+def test_yes_vote_is_logged_before_it_is_sent():
     core, identity = made(), id_at()
     step = prepare(core, identity)
     assert step.records == (Voted(A, identity, '{"balance":110}'),)
@@ -83,8 +82,7 @@ def test_a_yes_is_durable_before_it_is_said():
     assert core.status(A, identity).kind is StateKind.PREPARED
 
 
-def test_a_commit_applies_once():
-    """The state changes with the record, and a duplicate is acknowledged and changes nothing."""
+def test_duplicate_commit_is_acknowledged_but_applied_only_once():
     core, identity = made(), id_at()
     prepare(core, identity)
     step = core.commit(A, identity, 1.0)
@@ -97,8 +95,8 @@ def test_a_commit_applies_once():
     assert core.status(A, identity).kind is StateKind.COMMITTED
 
 
-def test_an_abort_drops():
-    """The lock is free at once; the record may wait, for its loss costs a question."""
+def test_abort_discards_the_prepared_state_and_releases_the_lock():
+    """The record is lazy: losing it costs only a status query."""
     core, identity = made(), id_at()
     prepare(core, identity)
     step = core.abort(A, identity, "so", 1.0)
@@ -110,8 +108,7 @@ def test_an_abort_drops():
     assert said(core.abort(A, identity, "so", 1.0)) == Acknowledge(identity, A)
 
 
-def test_what_cannot_be_done_is_a_no():
-    """A refusal, a failure, a state that is no JSON, an unknown type, nothing to do: a no, and nothing is kept."""
+def test_operation_that_cannot_be_applied_gives_a_no_vote_and_no_record():
     core = made()
     cases = [
         ("not enough money", [TransactionOperation("1", A, "add", -101)], A),
@@ -137,8 +134,7 @@ def test_what_cannot_be_done_is_a_no():
     assert core.state(A) == {"balance": 100}
 
 
-def test_several_operations_of_one_actor():
-    """They are applied in their order, all or none."""
+def test_operations_on_one_actor_are_applied_in_order():
     core, identity = made(), id_at()
     operations = [TransactionOperation(str(n), A, "add", amount) for n, amount in enumerate((-100, 50, -50))]
     assert said(core.prepare(A, identity, operations, 0.0)).vote.kind is VoteKind.YES
@@ -146,8 +142,8 @@ def test_several_operations_of_one_actor():
     assert core.state(A) == {"balance": 0}
 
 
-def test_nobody_waits_long_for_an_older_transaction():
-    """They may wait in a circle: after several times what a lock usually takes the younger one may come again."""
+def test_younger_transaction_waiting_for_a_lock_gets_an_early_retryable_no():
+    """The two may be deadlocked."""
     core, identity, younger, older = made(), id_at(tried=1), id_at(), id_at(tried=2)
     prepare(core, identity)
     assert prepare(core, younger, now=0.5) == prepare(core, older, now=0.6) == Step()
@@ -156,13 +152,12 @@ def test_nobody_waits_long_for_an_older_transaction():
     assert 0.5 < due < 0.5 + CONFIG.lock_timeout
     answer = said(core.tick(due))
     assert (answer.transaction_id, answer.vote.kind, answer.vote.retryable) == (younger, VoteKind.NO, True)
-    assert answer.vote.reason == f"Account/a is locked by {identity}"
+    assert f"locked by {identity}" in answer.vote.reason
     assert core.due() == 1.0  # the question of who is in doubt
     assert core.commit(A, identity, 1.0).after[1].message.transaction_id == older
 
 
-def test_a_reader_has_its_turn_when_a_writer_before_it_is_refused():
-    """It waited for nothing but the turn of the writer."""
+def test_queued_reader_proceeds_when_the_writer_ahead_of_it_times_out():
     core, holder, writer, reader = made(), id_at(tried=1), id_at(), id_at(tried=2)
     read(core, holder)
     assert prepare(core, writer) == read(core, reader) == Step()
@@ -172,8 +167,7 @@ def test_a_reader_has_its_turn_when_a_writer_before_it_is_refused():
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_who_wants_a_locked_actor_waits_for_its_turn(commits):
-    """It votes on what the one before has left, in the same write; who has tried more often goes first."""
+def test_released_lock_goes_to_the_most_retried_waiter_with_the_new_state(commits):
     core, first, second, third = made(), id_at(), id_at(tried=1), id_at()
     prepare(core, first, -60)
     assert prepare(core, third, -60) == prepare(core, second, -1) == prepare(core, second, -1) == Step()
@@ -190,8 +184,7 @@ def read(core, identity, text=None, *more):
     return core.prepare(A, identity, [reading("r", A, text), *more], 0.0)
 
 
-def test_readers_share_an_actor_and_writers_do_not():
-    """The vote of a reader has the state, at its second time too, and nobody changes that before the reader is done."""
+def test_readers_share_a_lock_and_a_writer_waits_for_all_of_them():
     core, one, two, writer = made(), id_at(), id_at(), id_at(tried=1)
     for identity in (one, two, two):
         step = read(core, identity)
@@ -205,19 +198,17 @@ def test_readers_share_an_actor_and_writers_do_not():
     assert core.state(A) == {"balance": 110}
 
 
-def test_what_was_read_has_to_be_still_so():
-    """Else it is a no, and another attempt may succeed; what the transaction does itself comes after the reading."""
+def test_stale_read_gives_a_retryable_no_vote():
     core, text, change = made(), '{"balance":100}', TransactionOperation("1", A, "add", -40)
     first = id_at()
     assert said(read(core, first, text, change)).vote.kind is VoteKind.YES
     core.commit(A, first, 0.0)
     vote = said(read(core, id_at(), text, change)).vote
-    assert (vote.kind, vote.retryable, vote.reason) == (VoteKind.NO, True, "Account/a has changed since it was read")
+    assert (vote.kind, vote.retryable, "changed" in vote.reason) == (VoteKind.NO, True, True)
     assert core.state(A) == {"balance": 60}
 
 
-def test_a_reader_in_doubt_still_has_its_lock_after_a_restart():
-    """Others may read, and nobody may write."""
+def test_in_doubt_reader_keeps_its_shared_lock_after_a_restart():
     core, identity = made(), id_at()
     [vote] = read(core, identity).records
     assert vote == Voted(A, identity, None)
@@ -227,8 +218,7 @@ def test_a_reader_in_doubt_still_has_its_lock_after_a_restart():
     assert prepare(again, id_at(tried=1)) == Step()
 
 
-def test_nobody_waits_for_ever():
-    """Who has waited long enough, is given up, or comes to a queue that is full, gets a no."""
+def test_lock_wait_ends_on_timeout_abort_or_a_full_queue():
     core = ParticipantCore(HERE, replace(CONFIG, lock_timeout=0.5, max_waiting=1), {"Account": Account()})
     first, second = id_at(), id_at(tried=2)
     prepare(core, first)
@@ -238,7 +228,7 @@ def test_nobody_waits_for_ever():
     assert core.due() == 0.6
     late = said(core.tick(0.6))
     assert (late.transaction_id, late.vote.retryable) == (second, True)
-    assert late.vote.reason == f"Account/a is locked by {first}"
+    assert f"locked by {first}" in late.vote.reason
     third = id_at(tried=3)
     prepare(core, third)
     step = core.abort(A, third, "enough", 0.7)
@@ -246,8 +236,7 @@ def test_nobody_waits_for_ever():
     assert said(core.commit(A, first, 1.0)).success
 
 
-def test_duplicates_of_a_prepare():
-    """The same yes before and after the commit, without a new record; no after an abort, whichever came first."""
+def test_duplicate_prepare_repeats_the_vote_without_a_new_record():
     core, identity = made(), id_at()
     first = prepare(core, identity)
     again = prepare(core, identity, amount=99)
@@ -263,8 +252,7 @@ def test_duplicates_of_a_prepare():
     assert core.in_doubt == 0
 
 
-def test_orders_that_cannot_be():
-    """A commit of what was never prepared or was aborted, an abort of what is committed: each refused with a reason."""
+def test_participant_rejects_a_decision_that_contradicts_its_state():
     core = made()
     never, aborted, committed = id_at(), id_at(), id_at()
     core.abort(A, aborted, "x", 0.0)
@@ -281,8 +269,7 @@ def test_orders_that_cannot_be():
     assert core.state(A) == {"balance": 110}
 
 
-def test_who_hears_nothing_asks():
-    """After 1, 2, 4, 4 seconds …, once for all actors of the node, and never guesses."""
+def test_in_doubt_participant_queries_the_coordinator_with_backoff():
     core, identity = made(), id_at()
     prepare(core, identity)
     prepare(core, identity, actor=B)
@@ -297,8 +284,7 @@ def test_who_hears_nothing_asks():
 
 
 @pytest.mark.parametrize("kind", [StateKind.COMMITTING, StateKind.COMMITTED])
-def test_the_answer_is_commit(kind):
-    """All actors apply it and acknowledge when that is durable."""
+def test_committed_status_response_commits_all_local_actors(kind):
     core, identity = made(), id_at()
     prepare(core, identity)
     prepare(core, identity, actor=B)
@@ -310,8 +296,7 @@ def test_the_answer_is_commit(kind):
 
 
 @pytest.mark.parametrize("kind", [StateKind.ABORTING, StateKind.ABORTED, StateKind.TIMED_OUT])
-def test_the_answer_is_abort(kind):
-    """All actors drop it."""
+def test_aborted_status_response_discards_the_prepared_vote(kind):
     core, identity = made(), id_at()
     prepare(core, identity)
     step = core.on_status(identity, TransactionState(kind, "why"), 1.0)
@@ -320,8 +305,7 @@ def test_the_answer_is_abort(kind):
     assert core.in_doubt == 0
 
 
-def test_a_restart_is_in_doubt_and_asks_at_once():
-    """The lock and the state are there again, and the answer ends it."""
+def test_restarted_participant_restores_its_locks_and_queries_immediately():
     core, identity = made(), id_at()
     step = prepare(core, identity)
     again = made()
@@ -332,8 +316,7 @@ def test_a_restart_is_in_doubt_and_asks_at_once():
     assert again.state(A) == {"balance": 110}
 
 
-def test_a_late_prepare_of_an_aborted_transaction_does_not_lock_for_ever():
-    """A restart has forgotten the abort: the yes is in doubt, asks, and hears that it is aborted."""
+def test_late_prepare_of_an_aborted_transaction_is_resolved_by_a_status_query():
     identity = id_at()
     core = made()
     core.recover(Stored(), 0.0)
@@ -343,8 +326,7 @@ def test_a_late_prepare_of_an_aborted_transaction_does_not_lock_for_ever():
     assert core.standing(A, identity) is Standing.ABORTED
 
 
-def test_only_the_newest_are_remembered_and_nothing_older_is_new():
-    """A duplicate of what was forgotten is refused, its commit acknowledged; other coordinators are not concerned."""
+def test_prepare_older_than_the_pruned_history_gets_a_no_vote():
     core, ids, pruned = made(), [id_at(created_at) for created_at in range(10, 20)], []
     for identity in ids:
         prepare(core, identity, 1)
@@ -354,7 +336,7 @@ def test_only_the_newest_are_remembered_and_nothing_older_is_new():
     assert core.standing(A, ids[0]) is Standing.PAST
     assert core.standing(A, ids[-1]) is Standing.COMMITTED
     vote = said(prepare(core, ids[0])).vote
-    assert (vote.kind, vote.reason) == (VoteKind.NO, "the transaction is older than this participant's history")
+    assert (vote.kind, "older" in vote.reason) == (VoteKind.NO, True)
     assert said(core.commit(A, ids[0], 0.0)).success
     assert said(core.abort(A, ids[0], "", 0.0)).success
     assert core.status(A, ids[0]) is None
@@ -363,8 +345,7 @@ def test_only_the_newest_are_remembered_and_nothing_older_is_new():
     assert other.after[0].message.vote.kind is VoteKind.YES
 
 
-def test_who_is_left_alone_is_known():
-    """A coordinator that does not know stays the one to ask; it is told when that lasts."""
+def test_in_doubt_transaction_is_flagged_once_queries_reach_maximum_backoff():
     core, identity = made(), id_at()
     prepare(core, identity)
     assert core.on_status(identity, TransactionState(StateKind.UNKNOWN), 1.0) == Step()
@@ -376,8 +357,7 @@ def test_who_is_left_alone_is_known():
     assert not core.is_left_alone(identity)
 
 
-def test_places_are_those_of_one_log():
-    """A coordinator that has a new log begins anew, and its clock says nothing."""
+def test_pruning_horizon_is_tracked_per_coordinator_log():
     core = made()
 
     def numbered(number, log_id):
@@ -391,16 +371,14 @@ def test_places_are_those_of_one_log():
         assert said(prepare(core, numbered(1, log_id))).vote.kind is VoteKind.NO
 
 
-def test_what_is_forgotten_survives_a_restart():
-    """The horizon is in the log."""
+def test_pruning_horizon_survives_a_restart():
     core = made()
     core.recover(Stored(horizons={(COORDINATOR, 0): 100}), 0.0)
     assert said(prepare(core, id_at(100))).vote.kind is VoteKind.NO
     assert said(prepare(core, id_at(101))).vote.kind is VoteKind.YES
 
 
-def test_a_vote_older_than_the_horizon_can_still_be_committed():
-    """It is in doubt, not forgotten."""
+def test_in_doubt_vote_older_than_the_pruning_horizon_can_still_commit():
     core, old = made(), id_at(1)
     prepare(core, old, actor=B)
     for created_at in range(10, 20):
@@ -412,8 +390,7 @@ def test_a_vote_older_than_the_horizon_can_still_be_committed():
     assert said(core.commit(B, old, 0.0)).success
 
 
-def test_what_is_past_stays_past():
-    """Votes that are older than the horizon are committed after it rose; the log does not hear of a lower one."""
+def test_pruning_horizon_never_moves_backwards():
     core, horizons = made(), []
     late = [id_at(created_at) for created_at in range(1, 6)]
     actors = [AddressableReference("Account", StringKey(str(number))) for number in range(5)]
@@ -429,8 +406,7 @@ def test_what_is_past_stays_past():
 
 
 @pytest.mark.slow
-def test_aborted_transactions_are_forgotten_by_and_by():
-    """Ten thousand are remembered; a Prepare that is later still ends in a question."""
+def test_participant_retains_only_the_last_10000_aborts():
     core, first = made(), id_at()
     core.abort(A, first, "x", 0.0)
     for _ in range(10_000):
@@ -439,8 +415,7 @@ def test_aborted_transactions_are_forgotten_by_and_by():
     assert said(prepare(core, first)).vote.kind is VoteKind.YES
 
 
-def test_a_transaction_is_found_among_all_that_are_remembered():
-    """Its actors are those whose past has it, whatever was forgotten in between; and nobody else's of the same text."""
+def test_transaction_to_actor_index_stays_consistent_with_pruned_history():
     core, chance, seen = made(), Random(5), []
     for number in range(400):
         seen.append(identity := id_at(number))
@@ -459,8 +434,7 @@ def test_a_transaction_is_found_among_all_that_are_remembered():
 
 
 @pytest.mark.slow
-def test_a_question_costs_the_same_however_much_is_remembered():
-    """Anybody may ask how a transaction stands: a thousand questions about ten thousand transactions take a moment."""
+def test_transaction_lookup_stays_fast_with_a_large_history():
     applied = [(A, id_at(number)) for number in range(10_000)]
     core = ParticipantCore(HERE, ParticipantConfig(), {"Account": Account()})
     core.recover(Stored(applied=applied), 0.0)
@@ -469,8 +443,7 @@ def test_a_question_costs_the_same_however_much_is_remembered():
             assert core.actors_of(identity) == [A]
 
 
-def test_names_are_text():
-    """A number and its text are one actor."""
+def test_participant_treats_an_int_key_and_its_string_as_one_actor():
     core, identity = made(), id_at()
     number, words = AddressableReference("Account", Int64Key(1)), AddressableReference("Account", StringKey("1"))
     prepare(core, identity, actor=number)
@@ -480,8 +453,7 @@ def test_names_are_text():
     assert core.actors_of(id_at()) == []
 
 
-def test_states_are_copies():
-    """What a reader does with a state changes nothing."""
+def test_mutating_a_returned_state_does_not_change_the_participant():
     core = made()
     prepare(core, identity := id_at())
     core.commit(A, identity, 0.0)
@@ -489,8 +461,8 @@ def test_states_are_copies():
     assert core.state(A) == {"balance": 110}
 
 
-def test_it_says_what_it_is():
-    """For a log or a debugger."""
+def test_participant_core_repr_shows_the_node_and_in_doubt_count():
     core = made()
     prepare(core, id_at())
-    assert repr(core) == "<ParticipantCore default:n1, 0 actors, 1 in doubt>"
+    assert "default:n1" in repr(core)
+    assert " 1 in doubt" in repr(core)

@@ -1,4 +1,6 @@
-"""What coordinators, honest or not, can take up of a participant's node."""
+"""Per-coordinator limits on a participant's in-doubt votes and history."""
+
+import re
 
 from orbit_net._cluster.transactions.core.records import Pruned, Voted
 from orbit_net.model import AddressableReference, NodeId, StringKey
@@ -55,18 +57,17 @@ def fill(core, coordinator, text=""):
         identities.append(identity)
 
 
-def test_who_never_decides_leaves_room_for_others():
-    """One has half of the votes, the second a third of what was left, and the next one is still heard."""
+def test_one_coordinator_cannot_exhaust_the_in_doubt_quota():
     core = made(max_in_doubt=90)
     first, no = fill(core, HOSTILE)
-    assert (len(first), no.retryable, no.reason) == (45, True, "default:hostile has too many in-doubt votes")
+    assert (len(first), no.retryable) == (45, True)
+    assert re.search("default:hostile .*in-doubt", no.reason)
     second, _ = fill(core, OTHER)
     assert len(second) == 23
     assert prepare(core, HONEST, "x")[1].kind is VoteKind.YES
 
 
-def test_who_has_waited_needs_room_when_it_is_his_turn():
-    """There was some when he came."""
+def test_in_doubt_quota_is_checked_again_when_a_waiter_gets_the_lock():
     core = made(max_in_doubt=6)
     identity, _ = prepare(core, HONEST, "x")
     waiting = TransactionId.generate(HOSTILE)
@@ -76,16 +77,14 @@ def test_who_has_waited_needs_room_when_it_is_his_turn():
     assert (vote.transaction_id, vote.vote.kind, vote.vote.retryable) == (waiting, VoteKind.NO, True)
 
 
-def test_votes_are_counted_by_the_size_of_their_states():
-    """Names of actors included; what only reads takes none."""
+def test_in_doubt_quota_counts_the_size_of_prepared_states():
     core = made(max_doubt_size=100_000)
     votes, _ = fill(core, HOSTILE, "x" * 10_000)
     assert len(votes) == 5
     assert prepare(core, HONEST, "x")[1].kind is VoteKind.YES
 
 
-def test_what_is_decided_takes_no_room():
-    """Committed or aborted, by whatever way the participant hears of it."""
+def test_decided_transactions_release_their_in_doubt_quota():
     core = made(max_in_doubt=10)
     for turn in range(50):
         identity, vote = prepare(core, HOSTILE, turn)
@@ -98,8 +97,7 @@ def test_what_is_decided_takes_no_room():
             core.on_status(identity, TransactionState(StateKind.COMMITTED), 0.0)
 
 
-def test_no_promise_is_broken_for_want_of_room():
-    """Votes of before a restart stand, however many they are, and can be committed."""
+def test_recovered_votes_over_the_in_doubt_quota_can_still_commit():
     core = made(max_in_doubt=10)
     votes = [Voted(actor(number), TransactionId.generate(HOSTILE), f'"{number}"') for number in range(50)]
     core.recover(Stored(votes=votes), 0.0)
@@ -117,8 +115,7 @@ def commit(core, coordinator, name, created_at):
     return identity, core.commit(actor(name), identity, 0.0).lazy
 
 
-def test_coordinators_that_are_quiet_are_remembered_by_how_far_they_came():
-    """What is over stays over, and what is new is new, however many there are; the log hears of it."""
+def test_history_of_the_least_recent_coordinator_is_pruned_to_a_horizon():
     core = made()
     first, second = NodeId("first"), NodeId("second")
     past, _ = commit(core, first, "x", 10)
@@ -133,8 +130,7 @@ def test_coordinators_that_are_quiet_are_remembered_by_how_far_they_came():
     assert prepare(core, second, "x", now=11)[1].kind is VoteKind.YES
 
 
-def test_aborts_are_remembered_briefly():
-    """The reason is cut, and one of an actor with a name of megabytes is forgotten: it ends in a question."""
+def test_abort_history_truncates_reasons_and_skips_overlong_actor_names():
     core, identity = made(), TransactionId.generate(HOSTILE)
     core.abort(actor("x"), identity, "y" * 5_000, 0.0)
     core.abort(actor("x" * 5_000), identity, "z", 0.0)

@@ -7,8 +7,7 @@ from clusters.transactions.killing import kill_nodes
 pytestmark = [pytest.mark.anyio, pytest.mark.stress]
 
 
-async def test_nothing_is_lost_when_nodes_are_killed(tmp_path, anyio_backend_name):
-    """SIGKILL before and after a decision is written, after a vote and after a commit is: every transfer is whole."""
+async def test_transfers_stay_atomic_when_nodes_are_killed_in_any_commit_phase(tmp_path, anyio_backend_name):
     outcome = await kill_nodes(tmp_path, anyio_backend_name, len(MOMENTS))
     assert outcome.wrong == []
     assert outcome.committed >= 20 * len(MOMENTS)

@@ -1,4 +1,4 @@
-"""Nodes with transactions that know each other by certificates, over real connections."""
+"""Transactions between nodes that authenticate by certificate, over real connections."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -63,8 +63,7 @@ async def cluster(issuer, *names):
 
 
 @pytest.mark.slow
-async def test_a_certificate_of_the_same_authority_is_no_node(tmp_path):
-    """Nodes commit together; a web shop may ask whether they serve, and speaks for none of them."""
+async def test_non_member_certificate_from_the_cluster_ca_cannot_send_a_prepare(tmp_path):
     issuer = Issuer(tmp_path)
     async with cluster(issuer, "a", "b") as nodes:
         assert (await transfer(nodes["a"], account("a"), account("b"), 10)).kind is StateKind.COMMITTED
@@ -87,8 +86,7 @@ async def test_a_certificate_of_the_same_authority_is_no_node(tmp_path):
         assert [nodes[name].state(account(name))["balance"] for name in "ab"] == [80, 120]
 
 
-async def test_a_node_by_a_wrong_name_commits_nothing(tmp_path):
-    """Its certificate is that of another one; the owner of the transaction is told why."""
+async def test_coordinator_with_a_certificate_for_another_name_cannot_commit(tmp_path):
     issuer = Issuer(tmp_path)
     async with cluster(issuer, "a", "b") as nodes:
         impostor = ClusterSecurity(tls=issuer.tls("shop"))
@@ -97,8 +95,7 @@ async def test_a_node_by_a_wrong_name_commits_nothing(tmp_path):
                 await transfer(node, account("b"), account("a"), 10)
 
 
-def test_where_security_is_said_once():
-    """It has the certificates; a pool that is given has what it was given."""
+def test_transaction_sender_rejects_security_together_with_tls_or_a_pool():
     tls, resolver = TlsConfig(), StaticNodeResolver([])
     security = ClusterSecurity(secret=ClusterSecret("known to all nodes"), tls=tls)
     for make in (GrpcTransactionMessageSender, TransactionNode):

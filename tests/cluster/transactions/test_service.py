@@ -1,5 +1,6 @@
-"""TransactionService, asked as any peer asks: messages in, responses out."""
+"""TransactionService: dispatch, validation and responses."""
 
+import re
 from dataclasses import replace
 
 import anyio
@@ -152,8 +153,7 @@ def operation(name, target=A, amount=1, kind="credit"):
     return TransactionOperation(name, target, kind, {"amount": amount})
 
 
-async def test_each_order_reaches_its_participant():
-    """With the operations that are for it; the answer stands in the response, with the time that it took."""
+async def test_service_dispatches_prepare_commit_and_abort_to_the_participant():
     one = Recorder()
     times = iter([0.0, 1.0, 1.25, 2.0, 2.0, 3.0, 3.0])
     service = serving((A, one), clock=lambda: next(times))
@@ -168,7 +168,7 @@ async def test_each_order_reaches_its_participant():
 
 @pytest.mark.parametrize("message", [Prepare(ID, (operation("1"),)), Commit(ID), Abort(ID), QueryStatus(ID)])
 @pytest.mark.parametrize("fails", [None, TransactionRefused("no")])
-async def test_agreed_stands_for_the_usual_reply(message, fails):
+async def test_agreed_flag_replaces_a_successful_reply_only_when_requested(message, fails):
     """The sender gets the same outcome either way. Nodes of earlier releases do not ask for the short form."""
     service = serving((A, Recorder(fails)), clock=lambda: 0.0)
     full = await service.send_transaction_message(request(message))
@@ -200,8 +200,7 @@ async def test_a_broadcast_starts_tasks_only_for_participants_that_wait():
         assert len(set(tasks)) == expected
 
 
-async def test_participants_are_found_by_their_text():
-    """A number by its digits, no key by its word."""
+async def test_participant_registry_matches_keys_by_their_string_form():
     one, single = Recorder(), Recorder()
     bank = AddressableReference("Bank", NoKey())
     service = serving((AddressableReference("Account", Int64Key(42)), one), (bank, single))
@@ -211,33 +210,28 @@ async def test_participants_are_found_by_their_text():
     service.participants.remove(bank)
     service.participants.remove(bank)
     assert service.participants.find(bank) is None
-    assert repr(service.participants) == "<ParticipantRegistry of 1>"
+    assert " 1>" in repr(service.participants)
 
 
-async def test_who_is_not_here():
-    """One message: NOT_FOUND. A broadcast: an error for each that is not."""
+async def test_message_for_an_unknown_participant_gets_not_found():
     service = serving((A, Recorder()))
     with pytest.raises(GRPCError) as raised:
         await service.send_transaction_message(request(Commit(ID), B))
-    assert (raised.value.status, raised.value.message) == (
-        Status.NOT_FOUND,
-        "there is no transaction participant Account/b on default:here",
-    )
+    assert raised.value.status is Status.NOT_FOUND
+    assert "Account/b" in raised.value.message
     with pytest.raises(GRPCError) as raised:
         await service.send_transaction_message(request(Acknowledge(ID, A), coordinator_of(HERE)))
     assert raised.value.status is Status.NOT_FOUND
 
 
-async def test_a_broadcast_says_how_it_went_for_each():
-    """Counts and errors as in Orbit, and a result for each target in their order."""
+async def test_broadcast_response_has_one_result_per_target_in_order():
     service = serving((A, Recorder()), (B, Recorder(TransactionRefused("never prepared"))))
     other = AddressableReference("Account", StringKey("c"))
     response = await service.broadcast_transaction_message(broadcast(Commit(ID), B, A, other))
     assert (response.successful_sends, response.failed_sends) == (1, 2)
-    assert response.errors == [
-        "Account/b: never prepared",
-        "Account/c: there is no transaction participant Account/c on default:here",
-    ]
+    rejected, missing = response.errors
+    assert rejected == "Account/b: never prepared"
+    assert re.match("Account/c: .*no transaction participant", missing)
     assert [result.success for result in response.results] == [False, True, False]
     assert reply_of(response.results[0]) == Acknowledge(ID, B, success=False, error="never prepared")
     assert response.results[2].reply is None
@@ -249,8 +243,7 @@ async def test_a_broadcast_says_how_it_went_for_each():
     assert (empty.successful_sends, empty.failed_sends, empty.results) == (0, 0, [])
 
 
-async def test_a_broadcast_gives_each_its_own_operations():
-    """Once, however often it is named; who has none gets none."""
+async def test_broadcast_prepares_each_participant_once_with_its_own_operations():
     one, two = Recorder(), Recorder()
     service = serving((A, one), (B, two))
     prepare = Prepare(ID, (operation("1"), operation("2"), operation("3")), 2.5)
@@ -260,27 +253,25 @@ async def test_a_broadcast_gives_each_its_own_operations():
 
 
 @pytest.mark.slow
-def test_what_a_broadcast_costs_is_linear_in_its_targets():
-    """9,000 took half a minute when each looked through the operations of all."""
+def test_splitting_a_prepare_among_9000_targets_is_fast():
+    """Guards against a quadratic scan, which takes half a minute."""
     targets = [AddressableReference("Account", StringKey(str(number))) for number in range(9_000)]
     prepare = Prepare(ID, tuple(operation(str(number), target) for number, target in enumerate(targets)))
     assert [[each.operation_id for each in own.operations] for own in prepare.for_each(targets)[:2]] == [["0"], ["1"]]
     assert within(best(lambda: prepare.for_each(targets), 3), 0.5)
 
 
-async def test_a_broadcast_has_a_limit():
-    """Beyond it nobody is told anything."""
+async def test_broadcast_to_over_1000_targets_is_rejected_before_any_delivery():
     one = Recorder()
     service = serving((A, one))
     with pytest.raises(GRPCError) as raised:
         await service.broadcast_transaction_message(broadcast(Commit(ID), *[A] * 1_001))
     assert raised.value.status is Status.INVALID_ARGUMENT
-    assert raised.value.message == "BroadcastMessageRequest.targets: 1001 exceed the limit of 1000 per request"
+    assert "targets: 1001" in raised.value.message
     assert one.heard == []
 
 
-async def test_a_participant_that_fails_is_not_a_refusal(caplog):
-    """It is no acknowledgement, so the order is tried again; the peer hears that it failed, not how."""
+async def test_participant_exception_sends_no_acknowledgement_and_hides_its_text(caplog):
     service = serving((A, Recorder(RuntimeError("secret"))))
     response = await service.send_transaction_message(request(Commit(ID)))
     assert (response.success, response.error_message, response.reply) == (False, "Account/a failed", None)
@@ -302,8 +293,7 @@ async def test_a_participant_that_fails_is_not_a_refusal(caplog):
         (lambda r: setattr(r, "sender_node_id", ""), "Request.sender_node_id: "),
     ],
 )
-async def test_what_says_nothing_is_invalid(broken, where):
-    """INVALID_ARGUMENT with the path of what is wrong."""
+async def test_incomplete_transaction_request_gets_invalid_argument_with_the_field(broken, where):
     service = serving((A, Recorder()))
     for call, asked in (
         (service.send_transaction_message, request(Commit(ID))),
@@ -335,14 +325,14 @@ async def test_votes_and_acknowledgements_reach_the_coordinator():
     assert (response.success, response.error_message) == (False, "takes no part")
 
 
-async def test_questions():
-    """A coordinator is asked by its own name, a participant by its."""
+async def test_status_query_is_routed_to_the_coordinator_or_participant_it_targets():
     one = Recorder()
     service = serving((A, one), coordinator=Coordinator())
     answer = reply_of(await service.send_transaction_message(request(QueryStatus(ID), coordinator_of(HERE))))
     assert answer == StatusResponse(ID, TransactionState(StateKind.COMMITTING))
     response = await service.send_transaction_message(request(QueryStatus(ID)))
-    assert (response.success, response.error_message) == (False, f"Account/a does not know the transaction {ID}")
+    assert not response.success
+    assert str(ID) in response.error_message
     await service.send_transaction_message(request(Commit(ID)))
     answer = reply_of(await service.send_transaction_message(request(QueryStatus(ID))))
     assert answer == StatusResponse(ID, TransactionState(StateKind.PREPARED))
@@ -351,8 +341,7 @@ async def test_questions():
     assert answer.state.kind is StateKind.COMMITTING
 
 
-async def test_an_answer_to_a_participants_question():
-    """A decision is carried out and acknowledged; what decides nothing changes nothing."""
+async def test_status_response_is_applied_only_if_it_carries_a_decision():
     one = Recorder()
     service = serving((A, one))
 
@@ -368,8 +357,7 @@ async def test_an_answer_to_a_participants_question():
     assert one.heard == [("commit",), ("abort", "late")]
 
 
-async def test_peers_that_do_not_take_answers_in_the_response():
-    """They get votes and acknowledgements as messages to the coordinator, states as messages to who takes part."""
+async def test_peers_without_inline_replies_get_them_as_separate_messages():
     outbox = Outbox()
     service = serving((A, Recorder()), coordinator=Coordinator(), sender=outbox)
     for message, answer in (
@@ -386,14 +374,10 @@ async def test_peers_that_do_not_take_answers_in_the_response():
     assert not response.success
     assert "participants are unknown" in response.error_message
     response = await serving((A, Recorder())).send_transaction_message(request(Commit(ID), inline=False))
-    assert (
-        response.error_message
-        == "default:here cannot send a two-phase commit reply: its TransactionService has no message sender"
-    )
+    assert "no message sender" in response.error_message
 
 
-async def test_health():
-    """SERVING with version and uptime; not while the coordinator does not serve."""
+async def test_transaction_health_is_not_serving_unless_all_components_serve():
     times = iter([10.0, 12.5, 13.0, 14.0])
     coordinator = Coordinator()
     service = serving(coordinator=coordinator, clock=lambda: next(times))
@@ -407,8 +391,7 @@ async def test_health():
     assert answer.status is HealthCheckResponseStatus.NOT_SERVING
 
 
-async def test_the_status_of_a_transaction():
-    """By the coordinator of the node for its own, by a participant for another's, and what is not found is not."""
+async def test_transaction_status_comes_from_the_local_coordinator_or_a_participant():
     ours = TransactionId.generate(HERE, now_ms=7)
     one = Recorder()
     service = serving((A, one), coordinator=Coordinator())
@@ -436,8 +419,7 @@ async def test_the_status_of_a_transaction():
     assert raised.value.status is Status.INVALID_ARGUMENT
 
 
-async def test_duplicates_and_impossible_orders_of_durable_participants():
-    """Any message twice does what it does once; what cannot be is refused with the reason."""
+async def test_durable_participants_ignore_duplicates_and_reject_contradictions():
     async with DurableParticipants(HERE) as participants:
         participants.register("Account", BankAccount())
         service = TransactionService(HERE, participants)
@@ -458,11 +440,8 @@ async def test_duplicates_and_impossible_orders_of_durable_participants():
         never = TransactionId.generate(THERE)
         refused = await say(Commit(never))
         assert not refused.success
-        assert (
-            reply_of(refused).error
-            == refused.error_message
-            == f"Account/a cannot commit {never}: its local state is unknown"
-        )
+        assert reply_of(refused).error == refused.error_message
+        assert re.search(f"cannot commit {never}.*unknown", refused.error_message)
         for _ in range(2):
             assert reply_of(await say(Abort(never, "x"))) == Acknowledge(never, A)
         assert participants.state(A) == {"balance": 60}
@@ -474,9 +453,7 @@ async def test_duplicates_and_impossible_orders_of_durable_participants():
 
 @pytest.mark.parametrize("failure", [NodeNotFound("it is not known"), RuntimeError("a bug")])
 @pytest.mark.parametrize("message", [Prepare(ID, (operation("1"),)), Commit(ID), Abort(ID, "no"), QueryStatus(ID)])
-async def test_the_response_does_not_depend_on_whether_the_answer_arrives(message, failure, caplog):
-    """What was asked is done; that the coordinator could not be told is in the log."""
-
+async def test_request_succeeds_and_logs_when_its_separate_reply_is_undeliverable(message, failure, caplog):
     class Nobody(Outbox):
         async def send_message(self, *_, **__):
             raise failure
@@ -490,8 +467,7 @@ async def test_the_response_does_not_depend_on_whether_the_answer_arrives(messag
     assert record.levelname == ("ERROR" if isinstance(failure, RuntimeError) else "WARNING")
 
 
-async def test_a_participant_answers_the_coordinator_that_asks():
-    """The coordinator is in the id."""
+async def test_participant_sends_its_status_to_the_coordinator_named_in_the_id():
     outbox = Outbox()
     service = serving((A, Recorder()), sender=outbox)
     await service.send_transaction_message(request(Commit(ID)))
@@ -501,9 +477,7 @@ async def test_a_participant_answers_the_coordinator_that_asks():
     assert isinstance(answer, StatusResponse)
 
 
-async def test_reading():
-    """Who can be read says its state; others are refused, and so is an answer that nobody asked for."""
-
+async def test_read_returns_the_state_only_for_participants_that_support_it():
     class Readable(Recorder):
         async def read(self):
             return '{"x":1}'

@@ -1,4 +1,4 @@
-"""What a transaction leaves behind is free when it ends, however it ends."""
+"""Transactions leave no reference cycles, however they end."""
 
 import anyio
 import pytest
@@ -51,8 +51,7 @@ class Sender:
 
 @pytest.mark.cpython
 @pytest.mark.parametrize("end", ["committed", "no", "unreachable", "broken", "cancelled", "left", "refused"])
-async def test_transactions_leave_no_cycles(end):
-    """Committed, refused by a participant, not reached, broken, cancelled, left by an exception, refused at once."""
+async def test_transactions_leave_no_reference_cycles(end):
     async with TransactionCoordinator(NodeId("n1"), Sender(end), config=FAST) as coordinator:
 
         async def once():
@@ -79,8 +78,7 @@ async def test_transactions_leave_no_cycles(end):
 
 @pytest.mark.cpython
 @pytest.mark.parametrize("name", ["mallory", "n2", "n1"])
-async def test_what_is_refused_leaves_no_cycles(name):
-    """From one who is no node, from a node for another, and from one whose transaction nobody owns up to."""
+async def test_rejected_prepares_leave_no_reference_cycles(name):
     resolver = StaticNodeResolver([NodeInfo(NodeId("n1"), "n1", 1), NodeInfo(NodeId("n2"), "n2", 1)])
     async with TransactionCoordinator(NodeId("n1"), Sender("committed"), config=FAST) as coordinator:
         service = TransactionService(NodeId("n1"), coordinator=coordinator, resolver=resolver)
@@ -103,8 +101,7 @@ async def test_what_is_refused_leaves_no_cycles(name):
 
 
 @pytest.mark.cpython
-async def test_transactions_between_nodes_leave_no_cycles():
-    """What is sent, and who waits for its answer, know each other as long as it takes."""
+async def test_transactions_between_nodes_leave_no_reference_cycles():
     async with bank("a", "b") as cluster:
         for times, below in ((5, 10_000), (TIMES, TIMES)):
             with no_cycles(below):

@@ -1,4 +1,4 @@
-"""However a behaviour, a participant, a sender, a resolver or a log ends: its transaction ends so, and nothing else."""
+"""Isolation of exceptions that behaviours, participants, senders, resolvers and logs raise."""
 
 import anyio
 import pytest
@@ -72,8 +72,7 @@ class WildAccount(BankAccount):
 
 @pytest.mark.parametrize("name", [*CONTAINED, "exception of ours", "wrong type"])
 @pytest.mark.parametrize("where", ["initial", "apply"])
-async def test_what_a_behaviour_raises_is_a_no(where, name, caplog):
-    """Its transaction is aborted at the owner, others commit, the text of a foreign exception is not told."""
+async def test_exception_in_a_transaction_behaviour_becomes_a_no_vote(where, name, caplog):
     wild = WildAccount(where, None if name == "wrong type" else await ending(name), object())
     async with bank("n1", "n2") as found:
         node = found.nodes["n1"]
@@ -135,8 +134,7 @@ MESSAGES = {
 
 @pytest.mark.parametrize("name", [*CONTAINED, "exception of ours", "wrong type"])
 @pytest.mark.parametrize("where", MESSAGES)
-async def test_what_a_participant_raises_is_its_answer(where, name, caplog):
-    """The other target of the same request is served; the peer is told that this one failed, and not how."""
+async def test_participant_exception_fails_only_its_own_broadcast_result(where, name, caplog):
     raised = None if name == "wrong type" else await ending(name)
     registry = ParticipantRegistry()
     registry.add(GOOD, Participant())
@@ -155,8 +153,7 @@ async def test_what_a_participant_raises_is_its_answer(where, name, caplog):
 
 @pytest.mark.parametrize("error", PROGRAM)
 @pytest.mark.parametrize("where", MESSAGES)
-async def test_the_programs_own_passes_a_participant_by(where, error):
-    """It comes out of the service as itself, from which the server brings it to the program."""
+async def test_exit_exception_in_a_participant_propagates_out_of_the_service(where, error):
     registry, raised = ParticipantRegistry(), error()
     registry.add(GOOD, Participant(where, raised))
     registry.add(BAD, Participant())
@@ -212,8 +209,7 @@ async def commit(coordinator, *targets):
 
 
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type", "wrong deliveries"])
-async def test_what_a_coordinators_sender_raises_is_no_answer(name, caplog):
-    """The transaction is aborted, with one ERROR for all its messages, and the coordinator goes on."""
+async def test_any_sender_failure_aborts_the_transaction_and_is_logged_once(name, caplog):
     wrong = {"wrong type": 5, "wrong deliveries": BroadcastResult({GOOD: None})}
     sender = Sender(None if name in wrong else await ending(name), wrong.get(name))
     async with TransactionCoordinator(HERE, sender, config=FAST) as coordinator:
@@ -225,8 +221,7 @@ async def test_what_a_coordinators_sender_raises_is_no_answer(name, caplog):
 
 
 @pytest.mark.parametrize("name", CONTAINED)
-async def test_what_a_participants_sender_raises_is_said_again(name, caplog):
-    """Who is in doubt asks again; every question that the sender broke has a record, but for its own refusals."""
+async def test_in_doubt_participant_repeats_its_query_after_a_sender_exception(name, caplog):
     sender = Sender(await ending(name))
     async with DurableParticipants(HERE, sender, config=CURIOUS) as participants:
         participants.register("Account", BankAccount())
@@ -265,8 +260,7 @@ class VoteLog(MemoryVoteLog):
 
 @pytest.mark.parametrize("name", CONTAINED)
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_what_a_log_raises_is_a_failure_of_the_log(blocking, name, caplog):
-    """Owners are in doubt, participants have a StorageError, from now on too; the blocks stay whole."""
+async def test_any_log_exception_permanently_fails_coordinator_and_participants(blocking, name, caplog):
     sender = Sender()
     sender.wild = False
     async with TransactionCoordinator(
@@ -287,8 +281,7 @@ async def test_what_a_log_raises_is_a_failure_of_the_log(blocking, name, caplog)
 
 @pytest.mark.parametrize("error", PROGRAM)
 @pytest.mark.parametrize("where", ["sender", "log", "log in a thread"])
-async def test_the_programs_own_leaves_the_coordinators_block_once(where, error):
-    """As itself; the owner that waits is in doubt."""
+async def test_exit_exception_in_sender_or_log_propagates_out_of_the_coordinator(where, error):
     raised, ends = error(), []
     sender = Sender(raised)
     sender.wild = where == "sender"
@@ -310,8 +303,7 @@ async def test_the_programs_own_leaves_the_coordinators_block_once(where, error)
 
 
 @pytest.mark.parametrize("error", PROGRAM)
-async def test_the_programs_own_leaves_the_nodes_blocks_once(error):
-    """What a behaviour raises for the program comes out of the server's and the node's block, and nothing hangs."""
+async def test_exit_exception_in_a_behaviour_propagates_out_of_the_transaction_node(error):
     raised, ends = error(), []
     async with anyio.create_task_group() as tasks:
         wires = MemoryNetwork(tasks)
@@ -360,8 +352,7 @@ class WildResolver(StaticNodeResolver):
 
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type"])
 @pytest.mark.parametrize("where", ["resolve_node", "resolve_addressable", "cached_owner"])
-async def test_what_a_resolver_raises_is_a_target_that_is_not_reached(where, name, caplog):
-    """Its transaction is aborted, or goes on where another method knows; the other targets are told."""
+async def test_resolver_exception_aborts_only_the_transaction_that_needs_the_lookup(where, name, caplog):
     error = None if name == "wrong type" else await ending(name)
     async with bank("n1", "n2") as found:
         node = found.nodes["n1"]
@@ -382,8 +373,7 @@ async def test_what_a_resolver_raises_is_a_target_that_is_not_reached(where, nam
 
 
 @pytest.mark.parametrize("left", [False, True])
-async def test_who_asks_a_coordinator_or_participants_that_do_not_run_is_told_at_once(left):
-    """An error that says so, before they are entered and after they were left."""
+async def test_coordinator_and_participants_reject_calls_while_not_open(left):
     sender = Sender()
     coordinator = TransactionCoordinator(HERE, sender, config=FAST)
     participants = DurableParticipants(HERE, sender)

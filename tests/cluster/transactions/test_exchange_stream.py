@@ -1,4 +1,4 @@
-"""Streams between nodes that carry many transactions: when they are used, and what becomes of a message on one."""
+"""The stream that batches transaction messages between nodes, and the fallback to unary calls."""
 
 from contextlib import asynccontextmanager
 from itertools import count
@@ -128,8 +128,7 @@ def refusing(status):
     )
 
 
-async def test_a_transaction_on_the_wire():
-    """Its actors are named by their operations, and the commit is the number of the request to prepare."""
+async def test_streamed_commit_refers_to_its_prepare_by_request_number():
     node = Node(all_done)
     async with sending(node) as sender:
         votes = await said(sender, PREPARE)
@@ -147,8 +146,7 @@ async def test_a_transaction_on_the_wire():
     assert (node.calls, node.opened) == ([], 1)
 
 
-async def test_many_leave_in_one_frame():
-    """What is said at one time is one frame, of any number of transactions."""
+async def test_concurrent_transaction_messages_are_batched_into_one_frame():
     node = Node(all_done)
     async with sending(node) as sender:
         results = [begun(sender, Abort(TransactionId.generate(HERE, log_id=7)))[1] for _ in range(100)]
@@ -156,8 +154,7 @@ async def test_many_leave_in_one_frame():
     assert [len(frame.requests) for frame in node.frames] == [100]
 
 
-async def test_a_refusal_that_passes_is_tried_again_as_often_as_by_calls():
-    """The stream was the first attempt: three are left, and the answer is that of the last."""
+async def test_transient_stream_error_is_retried_by_unary_calls_within_the_retry_limit():
     node = Node(refusing(Status.UNAVAILABLE))
     async with sending(node) as sender:
         assert (await said(sender, PREPARE, timeout=HANG)).succeeded == (A, B)
@@ -186,8 +183,7 @@ class Busy:
 
 
 @pytest.mark.parametrize("status", [Status.PERMISSION_DENIED, Status.INVALID_ARGUMENT, Status.NOT_FOUND])
-async def test_a_refusal_for_good(status):
-    """It is an answer, with the status and the reason that a call has."""
+async def test_permanent_stream_error_is_returned_without_retry(status):
     node = Node(refusing(status))
     async with sending(node) as sender:
         failed = (await said(sender, PREPARE)).failed
@@ -195,9 +191,7 @@ async def test_a_refusal_for_good(status):
         assert node.calls == []
 
 
-async def test_what_one_actor_refuses():
-    """The result says which, whatever the order of the targets."""
-
+async def test_streamed_rejection_is_attributed_to_the_right_actor():
     def answer(frame):
         results = [TransactionMessageResponse(success=True), TransactionMessageResponse(error_message="no")]
         return ExchangeAnswersProto(answers=[ExchangeAnswerProto(number=frame.requests[0].number, results=results)])
@@ -209,9 +203,7 @@ async def test_what_one_actor_refuses():
 
 
 @pytest.mark.parametrize("end", ["the stream ends", "it wants a call"])
-async def test_what_was_not_answered_goes_by_calls(end):
-    """Whether the stream ended before, or the other side would rather have a call."""
-
+async def test_unanswered_stream_request_falls_back_to_a_unary_call(end):
     def answer(frame):
         if end == "it wants a call":
             return ExchangeAnswersProto(answers=[ExchangeAnswerProto(number=each.number) for each in frame.requests])
@@ -226,8 +218,7 @@ async def test_what_was_not_answered_goes_by_calls(end):
             assert begun(sender, Commit(ID)) == (None, [])
 
 
-async def test_the_time_of_a_message_is_over():
-    """It is told so, and nothing is tried after that; an answer that comes later is for nobody."""
+async def test_timed_out_stream_request_is_not_retried_and_its_late_response_ignored():
     node = Node(lambda frame: ExchangeAnswersProto())
     async with sending(node) as sender:
         result = await said(sender, PREPARE, timeout=0.05)
@@ -238,8 +229,7 @@ async def test_the_time_of_a_message_is_over():
     assert node.opened == 1
 
 
-async def test_an_answer_to_what_was_never_asked():
-    """The other side does not speak as it should: its stream is given up, and the message goes by a call."""
+async def test_response_to_an_unknown_request_closes_the_exchange_stream():
     node = Node(lambda frame: ExchangeAnswersProto(done=[99]))
     async with sending(node) as sender:
         result = await said(sender, PREPARE)
@@ -247,8 +237,7 @@ async def test_an_answer_to_what_was_never_asked():
         assert sender._exchanges.find(THERE) is None
 
 
-async def test_who_gives_up_hears_nothing_more():
-    """Once, and whatever the other side answers."""
+async def test_cancelled_stream_request_calls_its_callback_only_once():
     node = Node(lambda frame: ExchangeAnswersProto())
     async with sending(node) as sender:
         posted, results = begun(sender, PREPARE)
@@ -260,16 +249,14 @@ async def test_who_gives_up_hears_nothing_more():
         assert results == [None]
 
 
-async def test_who_waits_when_the_sender_is_closed():
-    """He is told that there is no answer."""
+async def test_closing_the_sender_fails_pending_stream_requests():
     async with sending(Node(lambda frame: ExchangeAnswersProto())) as sender:
         _, results = begun(sender, PREPARE)
     [result] = results
     assert result.reached_nobody
 
 
-async def test_what_does_not_go_by_streams():
-    """Large messages, transactions that no log knows, and more than a thousand at a time."""
+async def test_large_unlogged_or_excess_messages_bypass_the_exchange_stream():
     node = Node(lambda frame: ExchangeAnswersProto())
     async with sending(node) as sender:
         large = Prepare(ID, (TransactionOperation("1", A, "x", "y" * 100_000),))
@@ -281,8 +268,7 @@ async def test_what_does_not_go_by_streams():
         assert [posted is None for posted in some] == [False] * 1_024 + [True] * 76
 
 
-async def test_a_node_without_streams_is_asked_once():
-    """It refuses with UNIMPLEMENTED, which is remembered; its messages go by calls."""
+async def test_peer_without_the_exchange_stream_is_probed_once_and_gets_unary_calls():
     async with sending(Node()) as sender:
         assert begun(sender, PREPARE) == (None, [])
         await until(lambda: sender._exchanges._again)
@@ -294,8 +280,7 @@ async def test_a_node_without_streams_is_asked_once():
 
 
 @pytest.mark.slow
-async def test_nodes_use_them():
-    """Once they are open a transaction is no call more, and all of it is as before: votes, refusals, and the end."""
+async def test_transactions_make_no_unary_calls_once_exchange_streams_are_open():
     async with bank("a", "b", "c") as cluster:
         node = cluster.nodes["a"]
         await opened(node.sender, NodeId("b"), NodeId("c"))
@@ -317,8 +302,7 @@ async def test_nodes_use_them():
 
 
 @pytest.mark.slow
-async def test_they_are_cut_amid_transfers():
-    """Again and again; each transfer takes effect once, or not at all and says so."""
+async def test_transfers_apply_exactly_once_when_exchange_streams_are_cut():
     async with bank("a", "b", "c") as cluster:
         node, moved, over, names = cluster.nodes["a"], 0, anyio.Event(), set()
 

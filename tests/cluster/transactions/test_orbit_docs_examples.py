@@ -98,7 +98,7 @@ def account_message(node_id, target, amount=100):
     return Prepare(TransactionId.generate(node_id), (operation,), timeout=30.0)
 
 
-async def test_complete_actor_invocation_flow():
+async def test_orbit_docs_example_sends_a_prepare_and_gets_a_yes_vote():
     """*Complete Actor Invocation Flow*: transport, target, message, sending; the account votes."""
     async with nodes("node-1", "node-2") as (node_resolver, _, _):
         # 1. Set up transport. Background tasks start and end with the block.
@@ -117,7 +117,7 @@ async def test_complete_actor_invocation_flow():
     assert reply.vote.kind is VoteKind.YES
 
 
-async def test_broadcast_optimization():
+async def test_orbit_docs_example_broadcasts_with_one_request_per_node():
     """*Broadcast Optimization Example*: three counters on two nodes, one request to each node."""
     async with nodes("node-1", "node-2") as (node_resolver, found, services):
         node_id = NodeId("caller")
@@ -144,7 +144,7 @@ async def test_broadcast_optimization():
         ]
 
 
-async def test_error_handling_patterns():
+async def test_orbit_docs_example_opens_the_circuit_breaker_after_failed_sends():
     """*Error Handling Patterns*: retried already, so log and handle; a circuit breaker counts failures by itself."""
     resolver = StaticNodeResolver([NodeInfo(NodeId("gone"), "127.0.0.1", 9, NodeCapabilities(("BankAccount",)))])
     target = AddressableReference("BankAccount", StringKey("1"))
@@ -168,7 +168,7 @@ async def test_error_handling_patterns():
         assert len([error for error in errors if "circuit" in str(error)]) == 10 - 4
 
 
-async def test_monitoring_integration():
+async def test_orbit_docs_example_reports_connection_request_and_error_counts():
     """*Monitoring Integration*: what a metrics system gets, once a minute or whenever."""
     async with nodes("node-1") as (node_resolver, _, _):
         node_id = NodeId("caller")
@@ -196,7 +196,7 @@ async def test_monitoring_integration():
     }
 
 
-async def test_unit_connection_pool_reuse():
+async def test_orbit_docs_example_reuses_the_pooled_connection_of_an_endpoint():
     """*Unit Tests*, test_connection_pool_reuse: the same endpoint is the same connection."""
     async with ConnectionPool(TransportConfig()) as pool:
         client1 = await pool.get_connection("http://localhost:50051")
@@ -208,7 +208,7 @@ async def test_unit_connection_pool_reuse():
         assert stats.total_connections == 1
 
 
-def test_unit_message_conversion():
+def test_orbit_docs_example_round_trips_a_commit_message():
     """*Unit Tests*, test_message_conversion: a Commit becomes a message of its kind, and comes back."""
     tx_id = TransactionId.generate(NodeId("test", "default"))
     message = Commit(tx_id)
@@ -218,7 +218,7 @@ def test_unit_message_conversion():
     assert TransactionMessageConverter.from_proto(proto) == message
 
 
-async def test_integration_full_transaction_flow():
+async def test_orbit_docs_example_prepares_and_commits_over_a_real_server():
     """*Integration Tests*, test_full_transaction_flow: a server, a client, a message that arrives."""
     node_id = NodeId("node-1")
     resolver = StaticNodeResolver([CALLER])

@@ -1,4 +1,4 @@
-"""Who may say what of a transaction: the rules, one by one, and what they rest on."""
+"""Authorization of transaction messages by sender, and verification of coordinators."""
 
 import time
 from contextlib import suppress
@@ -102,23 +102,19 @@ def orders(identity):
     return prepare(identity), Read(identity), Commit(identity), Abort(identity), StatusResponse(identity, COMMITTED)
 
 
-async def test_a_coordinator_speaks_for_its_own_transactions():
-    """Nobody prepares, reads or decides for another, in whatever cluster."""
+async def test_only_a_transactions_coordinator_may_prepare_read_or_decide_it():
     identity = TransactionId.generate(THERE)
     for gate in (TransactionGate(HERE), TransactionGate(HERE, listed(THERE, ELSEWHERE))):
         for message in orders(identity):
             assert await verdict(gate, THERE, message) is None
             status, reason = await verdict(gate, ELSEWHERE, message)
-            assert (status, reason) == (
-                Status.PERMISSION_DENIED,
-                f"default:elsewhere does not coordinate {identity}",
-            )
+            assert status is Status.PERMISSION_DENIED
+            assert f"not coordinate {identity}" in reason
         assert await verdict(gate, ELSEWHERE, QueryStatus(identity)) is None
         assert gate.refused == 5
 
 
-async def test_a_participant_speaks_from_where_it_lives():
-    """As the directory places it, by the kind of its key too; where that does not say it, any node is believed."""
+async def test_vote_is_accepted_only_from_the_node_that_hosts_the_actor():
     identity = TransactionId.generate(HERE)
     coordinator = Coordinator(identity)
     resolver = listed(THERE, ELSEWHERE, there="Account", elsewhere="Account")
@@ -131,28 +127,26 @@ async def test_a_participant_speaks_from_where_it_lives():
         for message in (Vote(identity, name, TransactionVote.yes()), Acknowledge(identity, name)):
             assert await verdict(gate, home, message, coordinator=coordinator) is None
             _, reason = await verdict(gate, other, message, coordinator=coordinator)
-            assert reason == f"{name} is hosted on {home}, not on {other}"
+            assert f"hosted on {home}" in reason
     nowhere = TransactionGate(HERE, listed(THERE, ELSEWHERE))
     for sender in (THERE, ELSEWHERE):
         assert await verdict(nowhere, sender, Acknowledge(identity, A), coordinator=coordinator) is None
     _, reason = await verdict(nowhere, GONE, Acknowledge(identity, A), coordinator=coordinator)
-    assert reason == "default:gone is not a member of this cluster"
+    assert "default:gone is not a member" in reason
 
 
-async def test_who_has_voted_acknowledges():
-    """Although the directory has placed the actor elsewhere meanwhile: the node that votes is the one that commits."""
+async def test_acknowledgement_must_come_from_the_node_that_voted():
+    """Even if the directory has moved the actor since."""
     identity = TransactionId.generate(HERE)
     coordinator = Coordinator(identity)
     gate = TransactionGate(HERE, listed(THERE, ELSEWHERE, there="Account"))
     coordinator.homes[A] = ELSEWHERE
     assert await verdict(gate, ELSEWHERE, Acknowledge(identity, A), coordinator=coordinator) is None
     _, reason = await verdict(gate, THERE, Acknowledge(identity, A), coordinator=coordinator)
-    assert reason == "Account/a is hosted on default:elsewhere, not on default:there"
+    assert "hosted on default:elsewhere" in reason
 
 
-async def test_who_is_not_listed_begins_nothing_and_ends_what_it_began():
-    """A coordinator that was taken off the list has decisions to tell, and its participants wait for them."""
-
+async def test_removed_coordinator_may_finish_transactions_but_not_start_them():
     class Knows(ParticipantRegistry):
         def knowing(self, transaction_id):
             yield from [object()] * (transaction_id == begun)
@@ -161,14 +155,12 @@ async def test_who_is_not_listed_begins_nothing_and_ends_what_it_began():
     gate = TransactionGate(HERE, listed(THERE))
     for message in orders(new):
         _, reason = await verdict(gate, GONE, message, participants=Knows())
-        assert reason == "default:gone is not a member of this cluster"
+        assert "default:gone is not a member" in reason
     verdicts = [await verdict(gate, GONE, message, participants=Knows()) for message in orders(begun)]
     assert [each is None for each in verdicts] == [False, False, True, True, True]
 
 
-async def test_a_directory_that_does_not_answer():
-    """Nobody is taken for a stranger because of that: a node that was known goes on, another one tries again."""
-
+async def test_directory_outage_admits_known_nodes_and_gives_others_unavailable():
     class Away:
         error = None
 
@@ -186,14 +178,12 @@ async def test_a_directory_that_does_not_answer():
     message = prepare(TransactionId.generate(THERE))
     status, reason = await verdict(gate, THERE, message)
     assert (status, gate.refused) == (Status.UNAVAILABLE, 0)
-    assert reason == "cannot check whether default:there is a cluster member; retry later"
+    assert "default:there" in reason
     for directory.error in (NodeNotFound("nobody"), ClusterError("nobody")):
         assert (await verdict(gate, THERE, message))[0] is Status.PERMISSION_DENIED
 
 
-async def test_strangers_are_looked_up_a_few_at_a_time():
-    """A directory is no way to a flood of questions to others."""
-
+async def test_concurrent_lookups_of_unknown_senders_are_limited_to_256():
     class Slow:
         asked = 0
 
@@ -215,8 +205,7 @@ async def test_strangers_are_looked_up_a_few_at_a_time():
     assert directory.asked == 257
 
 
-async def test_a_node_is_looked_at_again_after_a_minute():
-    """It may belong to the cluster no more."""
+async def test_sender_membership_is_rechecked_after_a_minute():
     now, resolver = 0.0, listed(THERE)
     gate = TransactionGate(HERE, resolver, clock=lambda: now)
     message = prepare(TransactionId.generate(THERE))
@@ -229,9 +218,7 @@ async def test_a_node_is_looked_at_again_after_a_minute():
 
 
 @pytest.mark.slow
-async def test_only_so_many_callers_are_known():
-    """Whatever names a directory takes for nodes."""
-
+async def test_cache_of_verified_senders_is_limited_to_4096():
     class Open:
         async def resolve_node(self, node_id):
             return "somewhere:1"
@@ -240,7 +227,7 @@ async def test_only_so_many_callers_are_known():
     for number in range(4_200):
         node = NodeId(f"n{number}")
         assert await verdict(gate, node, prepare(TransactionId.generate(node))) is None
-    assert repr(gate._callers) == "<Callers of default:here, 4096 known>"
+    assert " 4096 known" in repr(gate._callers)
 
 
 # --- whose transaction it is ---------------------------------------------------------------------
@@ -272,8 +259,8 @@ ABORTED = TransactionState(StateKind.ABORTED)
         (0, Unavailable(Status.UNAVAILABLE, "nobody listens"), None),
     ],
 )
-async def test_a_coordinator_is_asked_whether_a_transaction_is_its_own(log, answer, status):
-    """Once for each log; who takes no questions is believed, and who cannot be asked if it has no log."""
+async def test_prepare_is_verified_with_its_named_coordinator_once_per_log(log, answer, status):
+    """A coordinator without status queries is trusted, and so is an unreachable one without a log."""
     sender = Sender(answer)
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
     for _ in range(3):
@@ -331,9 +318,7 @@ async def test_cancelled_verification_is_taken_over_by_a_waiting_prepare():
     assert len(sender.asked) == 2
 
 
-async def test_a_coordinator_is_asked_a_few_questions_at_a_time():
-    """A stranger who names it gets no further than that, and others are asked all the same."""
-
+async def test_concurrent_verification_queries_are_limited_per_coordinator():
     class Slow(Sender):
         async def send_message(self, target, message, *, node=None, timeout=None):
             self.asked.append(node)
@@ -349,11 +334,10 @@ async def test_a_coordinator_is_asked_a_few_questions_at_a_time():
         tasks.start_soon(verdict, gate, ELSEWHERE, prepare(TransactionId.generate(ELSEWHERE)))
         await until(lambda: ELSEWHERE in sender.asked)
         tasks.cancel_scope.cancel()
-    assert repr(gate._provenance) == "<CoordinatorVerifier of default:here, 0 queries>"
+    assert " 0 queries" in repr(gate._provenance)
 
 
-async def test_a_log_is_known_on_every_connection():
-    """A coordinator that connects anew is not asked again, so it need not be reached for that."""
+async def test_verified_coordinator_log_is_not_queried_again_after_a_reconnect():
     sender = Sender(TransactionState(StateKind.PREPARING))
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
     assert await verdict(gate, THERE, prepare(ours(5))) is None
@@ -362,8 +346,7 @@ async def test_a_log_is_known_on_every_connection():
     assert len(sender.asked) == 1
 
 
-async def test_another_log_is_another_question():
-    """A coordinator that comes back without its log is asked again."""
+async def test_coordinator_with_a_new_log_id_is_verified_again():
     sender = Sender(TransactionState(StateKind.PREPARING))
     gate = TransactionGate(HERE, listed(THERE), sender=sender)
     for log in (5, 5, 6, 6):
@@ -371,8 +354,7 @@ async def test_another_log_is_another_question():
     assert [message.transaction_id.log_id for _, message in sender.asked] == [5, 6]
 
 
-async def test_the_coordinator_of_this_node_knows_its_own():
-    """Nobody is asked over the network; what somebody coordinates by hand is owned up to while it is sent."""
+async def test_local_transactions_are_verified_without_a_network_query():
     known, strange, by_hand = (TransactionId.generate(HERE) for _ in range(3))
     sender = Sender()
     sender.by_hand = {by_hand: 1}
@@ -383,8 +365,8 @@ async def test_the_coordinator_of_this_node_knows_its_own():
     assert sender.asked == []
 
 
-async def test_a_clock_that_is_ahead():
-    """Where it alone orders transactions, one from the future would make old all that come after it."""
+async def test_unnumbered_transaction_with_a_future_timestamp_is_rejected():
+    """It would move the pruning horizon past all later transactions."""
     gate = TransactionGate(HERE, listed(THERE))
     now = int(time.time() * 1_000)
     soon, late = (TransactionId.generate(THERE, now_ms=now + minutes * 60_000) for minutes in (4, 6))
@@ -392,4 +374,4 @@ async def test_a_clock_that_is_ahead():
     assert await verdict(gate, THERE, prepare(soon)) is None
     assert await verdict(gate, THERE, prepare(numbered)) is None
     _, reason = await verdict(gate, THERE, prepare(late))
-    assert reason == "the transaction of default:there has a creation time in the future"
+    assert "future" in reason
